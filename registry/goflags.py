@@ -127,7 +127,9 @@ def parse_flags(
     `HelpWanted` for -h, -help and --help, unless the table has such a flag.
     """
     table = {flag.name: flag for flag in flags}
-    values = {flag.place: [] if flag.repeat else flag.default for flag in table.values()}
+    values: dict[str, Any] = {
+        flag.place: [] if flag.repeat else flag.default for flag in table.values()
+    }
     given = set()
     passed: list[str] = []
     rest = list(arguments)

@@ -207,7 +207,7 @@ def read_service(
     one = [] if check == CheckDefinition() else [check]
     many = found.pop("checks", [])
     found["checks"] = tuple([*one, *many] if source == "http" else [*many, *one])
-    return ServiceDefinition(**({"name": ""} | found))
+    return ServiceDefinition(name=found.pop("name", ""), **found)
 
 
 def read_check(
@@ -360,7 +360,7 @@ class _Reading:
         return {
             name: ServiceAddress(
                 **(
-                    {"address": ""}
+                    dict[str, Any](address="")
                     | self.members(item, _ADDRESS, f"{path}[{name}]", "structs.ServiceAddress")
                 )
             )

@@ -141,7 +141,7 @@ class Api:
             headers=headers,
             read_body=body_reader(receive, headers),
             body_parts=partial(body_parts, receive, headers),
-            client=tuple(scope.get("client") or ("", 0)),
+            client=scope.get("client") or ("", 0),
         )
         try:
             response = await self.request_pipeline.answer(incoming)

@@ -51,8 +51,8 @@ async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
             return refused
         digest = chained(digest, data)
         number += 1
-    refused = await write(SwitchState(digest=digest))
-    return refused
+    result: Refused | None = await write(SwitchState(digest=digest))
+    return result
 
 
 OUTDATED = Refused(
