@@ -3,7 +3,8 @@
     python tests/support/journeys.py
 
 A file counts if one of its functions is called each time. That leaves out what the agent does on
-its own now and then, such as gossip.
+its own now and then. A service file takes so long that the timers of gossip and consensus always
+fire, so functions that an idle agent calls all the time count only if a write calls them too.
 """
 
 from __future__ import annotations
@@ -24,32 +25,33 @@ from registry.state.machine import StateMachine
 from registry.testing.agent_thread import AgentThread, agent_thread
 
 _PRODUCT = Path(registry.__file__).parent
-_TIMES = 5
+_TIMES = 8
 _LIMIT_S = 10.0
+#: Longer than the intervals of gossip and consensus in a development agent.
+_IDLE_S = 0.25
+
+#: The file and the name of a function.
+_Function = tuple[str, str]
 
 
 class _Tracer:
-    """Collects the code objects that any thread calls while `is_on`."""
+    """Collects the functions that the threads of the agent call."""
 
     def __init__(self) -> None:
-        self.is_on = False
-        self._names: set[str] = set()
+        self._called: set[_Function] = set()
 
     def __call__(self, frame: FrameType, event: str, _: Any) -> None:
-        if self.is_on and event == "call":
-            self._names.add(frame.f_code.co_filename)
+        if event == "call":
+            self._called.add((frame.f_code.co_filename, frame.f_code.co_qualname))
 
-    def files(self, journey: Callable[[], None]) -> set[str]:
-        """The product's files that are called during `journey`."""
-        self._names.clear()
-        self.is_on = True
-        try:
-            journey()
-        finally:
-            self.is_on = False
-        paths = map(Path, self._names.copy())
-        passed = {path.relative_to(_PRODUCT) for path in paths if path.is_relative_to(_PRODUCT)}
-        return {str(path) for path in passed if path.parts[0] != "testing"}
+    def always_called(self, steps: Iterable[Callable[[], None]]) -> set[_Function]:
+        """Run the steps, and return the functions that were called during each of them."""
+        found = []
+        for step in steps:
+            self._called.clear()
+            step()
+            found.append(self._called.copy())
+        return set.intersection(*found)
 
 
 @contextmanager
@@ -64,8 +66,10 @@ def _traced_agent() -> Iterator[tuple[AgentThread, _Tracer]]:
         threading.setprofile(None)
 
 
-def _journey(tracer: _Tracer, steps: Iterable[Callable[[], None]]) -> list[str]:
-    return sorted(set.intersection(*(tracer.files(step) for step in steps)))
+def _files(functions: set[_Function]) -> list[str]:
+    paths = (Path(file) for file, _ in functions)
+    passed = {path.relative_to(_PRODUCT) for path in paths if path.is_relative_to(_PRODUCT)}
+    return sorted(str(path) for path in passed if path.parts[0] != "testing")
 
 
 def trace_journeys() -> dict[str, list[str]]:
@@ -87,10 +91,10 @@ def trace_journeys() -> dict[str, list[str]]:
                 time.sleep(0.01)
 
         write_key()  # what only the first request does is no part of the journey
-        return {
-            "PUT /v1/kv/foo": _journey(tracer, [write_key] * _TIMES),
-            "a service file": _journey(tracer, [partial(add_service, at) for at in range(_TIMES)]),
-        }
+        write = tracer.always_called([write_key] * _TIMES)
+        service = tracer.always_called(partial(add_service, at) for at in range(_TIMES))
+        timers = tracer.always_called([partial(time.sleep, _IDLE_S)] * _TIMES) - write
+        return {"PUT /v1/kv/foo": _files(write), "a service file": _files(service - timers)}
 
 
 def main() -> None:
