@@ -107,7 +107,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
 @pytest.mark.parametrize("name", COMMANDS)
 def test_the_flags_of_each_command(name: str) -> None:
     if name == "agent":
-        return  # it parses its own flags: tests/unit/agent/test_flags.py
+        return  # it parses its own flags: tests/unit/config/test_flags.py
     own, common = FLAGS[name]
     command = load(name)
     assert {flag.name for flag in command.all_flags} == {*own.split()} | common

@@ -107,31 +107,31 @@ SHOWN_BY = {
     "broken_pair": "cert_file key_file",
     "cluster/test_command_line.py::test_exec_on_many_nodes": "disable_remote_exec",
     "unit/agent/test_identity.py::test_a_configured_id_must_match_the_store": ("node_id"),
-    "unit/agent/test_key_effects.py::test_the_request_rate_of_a_client_agent_is_limited": (
+    "unit/config/test_key_effects.py::test_the_request_rate_of_a_client_agent_is_limited": (
         "limits.rpc_rate limits.rpc_max_burst"
     ),
-    "unit/agent/test_key_effects.py::test_a_client_agent_waits_for_a_server_for_the_hold_time": (
+    "unit/config/test_key_effects.py::test_a_client_agent_waits_for_a_server_for_the_hold_time": (
         "performance.rpc_hold_timeout"
     ),
-    "unit/agent/test_key_effects.py::test_a_leaving_server_waits_for_the_drain_time": (
+    "unit/config/test_key_effects.py::test_a_leaving_server_waits_for_the_drain_time": (
         "performance.leave_drain_time"
     ),
-    "unit/agent/test_key_effects.py::test_the_time_limit_of_a_blocking_read": (
+    "unit/config/test_key_effects.py::test_the_time_limit_of_a_blocking_read": (
         "default_query_time max_query_time"
     ),
-    "unit/agent/test_key_effects.py::test_names_of_metrics": (
+    "unit/config/test_key_effects.py::test_names_of_metrics": (
         "telemetry.disable_hostname telemetry.filter_default telemetry.metrics_prefix"
     ),
-    "unit/agent/test_key_effects.py::test_the_log_file_is_rotated": (
+    "unit/config/test_key_effects.py::test_the_log_file_is_rotated": (
         "log_rotate_bytes log_rotate_duration log_rotate_max_files"
     ),
-    "unit/agent/test_key_effects.py::test_the_owner_of_a_unix_socket": (
+    "unit/config/test_key_effects.py::test_the_owner_of_a_unix_socket": (
         "unix_sockets.group unix_sockets.mode unix_sockets.user"
     ),
-    "unit/agent/test_key_effects.py::test_which_signals_make_an_agent_leave": (
+    "unit/config/test_key_effects.py::test_which_signals_make_an_agent_leave": (
         "leave_on_terminate skip_leave_on_interrupt"
     ),
-    "unit/agent/test_loading.py::test_the_data_of_a_consul_server_is_rejected": "data_dir",
+    "unit/config/test_loading.py::test_the_data_of_a_consul_server_is_rejected": "data_dir",
     "unit/agent/test_logs.py::test_configure_writes_to_the_configured_outputs": (
         "log_file log_json log_level"
     ),
