@@ -34,7 +34,7 @@ from registry.state.base import Command, ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices, NodeServicesResult
-from registry.state.catalog.records import Check, Node, Service
+from registry.values.catalog import Check, Node, Service
 
 logger = logging.getLogger("registry.agent")
 

@@ -5,27 +5,22 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from registry.agent.local.records import LocalCheck, LocalService
-from registry.state.catalog.records import Check, Service, ServiceAddress, Weights
+from registry.values.catalog import Check, Service, Weights
 
 
 def catalog_service(service: LocalService) -> Service:
     given = service.definition
-    weights = given.weights
     return Service(
         id=given.id,
         name=given.name,
         kind=given.kind,
         tags=given.tags or None,
         address=given.address,
-        tagged_addresses={
-            name: ServiceAddress(each.address, each.port)
-            for name, each in given.tagged_addresses.items()
-        }
-        or None,
+        tagged_addresses=given.tagged_addresses or None,
         meta=given.meta or None,
         port=given.port,
         ports=given.ports or None,
-        weights=Weights(weights.passing, weights.warning) if weights else Weights(),
+        weights=given.weights or Weights(),
         enable_tag_override=given.enable_tag_override,
         proxy=given.proxy,
         connect=given.connect,

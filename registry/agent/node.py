@@ -42,7 +42,6 @@ from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, o
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.sinks import MetricsFeed
 from registry.agent.watches.runner import Render, Watches
-from registry.config.durations import SECOND
 from registry.config.flags import AgentFlags
 from registry.config.following import ConfigPaths, edits
 from registry.config.loading import LoadedConfig, file_formats
@@ -53,6 +52,7 @@ from registry.raft.shell.disk import stored_identity
 from registry.server.change_feed import RowView
 from registry.storage.store import Store
 from registry.tasks import task_group
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -18,7 +18,8 @@ import msgspec
 from registry.agent.facade import AgentFacade, Backend
 from registry.errors import RegistryError
 from registry.state.base import ReadOptions, ReadResult
-from registry.state.prepared import ExecuteQuery, Execution, Failover, RunQuery
+from registry.state.prepared import ExecuteQuery, Execution, RunQuery
+from registry.values.prepared_query import Failover
 
 logger = logging.getLogger("registry.agent")
 

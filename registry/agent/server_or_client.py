@@ -19,7 +19,6 @@ from registry.agent.gossip.gossip_events import ORDER, PREFIX
 from registry.agent.gossip.pools import Pools, ServersView, WanView
 from registry.agent.node_facts import node_meta, tagged_addresses
 from registry.agent.telemetry.metrics import Metrics
-from registry.config.durations import MILLISECOND, SECOND
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
 from registry.plugins import Plugins
@@ -42,6 +41,7 @@ from registry.server.skipping import log_failure, read_skipped
 from registry.state.machine import StateMachine
 from registry.storage.birth import born_at
 from registry.storage.store import Store
+from registry.values.durations import MILLISECOND, SECOND
 
 logger = logging.getLogger("registry.agent")
 

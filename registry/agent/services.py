@@ -10,8 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.config.definitions import CheckDefinition, ServiceAddress, ServiceDefinition
-from registry.state.catalog.service_ports import usual_port
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.values.catalog import ServiceAddress, usual_port
 
 NODE_MAINTENANCE_ID = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"

@@ -306,7 +306,7 @@ def validate_pattern(pattern: str, what: str) -> None:
 
 def duration(value: str) -> int:
     """Parse a flag value such as `2s` (in `-wait=2s`) to nanoseconds."""
-    from registry.config.durations import parse_duration
+    from registry.values.durations import parse_duration
 
     try:
         return parse_duration(value)

@@ -23,18 +23,11 @@ from msgspec.structs import replace
 from registry.config import keys as config_keys
 from registry.config.absent_features import absence_reason, is_absent
 from registry.config.check_types import builtin_types, check_key
-from registry.config.definitions import (
-    SECOND,
-    CheckDefinition,
-    ServiceAddress,
-    ServiceDefinition,
-    WatchDefinition,
-    Weights,
-)
-from registry.config.durations import parse_duration
+from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.keys import KeyProblem, plain
 from registry.hooks import CheckField, CheckType
-from registry.state.catalog.service_ports import ServicePort
+from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.values.durations import SECOND, parse_duration
 
 DefinitionOrigin = Literal["file", "http"]
 T = TypeVar("T")

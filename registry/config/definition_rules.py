@@ -15,16 +15,11 @@ from typing import Literal
 import msgspec
 
 from registry.config.check_types import schedules
-from registry.config.definitions import (
-    CheckDefinition,
-    ServiceAddress,
-    ServiceDefinition,
-    Weights,
-)
-from registry.config.durations import MINUTE, SECOND, format_duration
+from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
-from registry.state.catalog.service_ports import ports_error
 from registry.state.mesh.proxy_rules import mesh_error
+from registry.values.catalog import ServiceAddress, Weights, ports_error
+from registry.values.durations import MINUTE, SECOND, format_duration
 
 META_PAIRS_MAX = 64
 META_KEY_LENGTH_MAX = 128

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.state.catalog.service_ports import ServicePort
-
-NANOSECOND, MILLISECOND, SECOND, MINUTE = 1, 1_000_000, 1_000_000_000, 60_000_000_000
+from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.values.durations import SECOND
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -53,16 +52,6 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     #: For check types whose fields are not listed above: the key of the type and its settings.
     plugin_type: str = ""
     plugin_settings: dict[str, object] = msgspec.field(default_factory=dict)
-
-
-class Weights(msgspec.Struct, frozen=True):
-    passing: int = 1
-    warning: int = 1
-
-
-class ServiceAddress(msgspec.Struct, frozen=True):
-    address: str
-    port: int = 0
 
 
 class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from registry.config.durations import parse_duration
 from registry.errors import ConfigError
 from registry.goflags import Flag, boolean, help_text, integer, parse_flags
+from registry.values.durations import parse_duration
 
 #: The name of this source in errors.
 COMMAND_LINE = "command line"

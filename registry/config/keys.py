@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
-from registry.config.durations import parse_duration
 from registry.config.key_table import ROOT, Key
 from registry.config.mistakes import Mistakes
 from registry.errors import ConfigError
+from registry.values.durations import parse_duration
 
 #: Keys that hold definitions, and the group that `Decoded.definitions` puts them in.
 DEFINITION_KEYS = {

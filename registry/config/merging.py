@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from registry.config.durations import parse_duration
+from registry.values.durations import parse_duration
 
 StructT = TypeVar("StructT", bound=msgspec.Struct)
 

@@ -13,10 +13,10 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.config.durations import format_duration
 from registry.config.loading import LoadedConfig
 from registry.config.merging import StructT, flattened
 from registry.config.values import AgentConfig
+from registry.values.durations import format_duration
 
 ItemKind = Literal["service", "check", "watch", "key", "plugin"]
 ItemChange = Literal["added", "changed", "removed"]

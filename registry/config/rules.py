@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from registry.config.definition_rules import metadata_error
-from registry.config.durations import HOUR
 from registry.config.keys import KeyProblem
 from registry.config.log_levels import level_of
 from registry.config.mistakes import Mistakes
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
+from registry.values.durations import HOUR
 
 SYSLOG_FACILITIES = (
     *("KERN", "USER", "MAIL", "DAEMON", "AUTH", "SYSLOG", "LPR", "NEWS", "UUCP", "CRON"),

@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from registry.config.durations import HOUR, MILLISECOND, MINUTE, SECOND
+from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
 
 class _Keys(msgspec.Struct, frozen=True, kw_only=True):

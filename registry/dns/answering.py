@@ -22,7 +22,6 @@ from dns.rdatatype import RdataType
 from registry.agent import prepared_queries
 from registry.agent.facade import AgentFacade
 from registry.agent.prepared_queries import QueryResult
-from registry.config.durations import MILLISECOND, format_duration
 from registry.dns import recursors
 from registry.dns.messages import (
     DnsRequest,
@@ -39,6 +38,7 @@ from registry.errors import ConfigError, NoPath, RegistryError
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.health import InstanceHealth
+from registry.values.durations import MILLISECOND, format_duration
 
 logger = logging.getLogger("registry.dns")
 

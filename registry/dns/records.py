@@ -16,8 +16,7 @@ from dns.rdatatype import RdataType
 from registry.config.values import Soa
 from registry.dns.names import labels_of
 from registry.state.catalog.health import InstanceHealth
-from registry.state.catalog.records import CRITICAL, PASSING, Node
-from registry.state.catalog.service_ports import ServicePort
+from registry.values.catalog import CRITICAL, PASSING, Node, ServicePort
 
 #: A name as its labels. The last label, the root, is empty.
 NameLabels = tuple[bytes, ...]

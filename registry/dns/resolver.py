@@ -30,7 +30,6 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 from registry.agent.prepared_queries import QueryResult
-from registry.config.durations import SECOND, parse_duration
 from registry.dns.names import (
     Lookup,
     LookupKind,
@@ -69,8 +68,9 @@ from registry.state.base import Query
 from registry.state.catalog.addresses import AddressOwners, FindAddress
 from registry.state.catalog.health import IngressHealth, InstanceHealth, ServiceHealth
 from registry.state.catalog.queries import NodeServices, NodeServicesResult
-from registry.state.catalog.records import Node
 from registry.state.prepared import ExecuteQuery, Execution
+from registry.values.catalog import Node
+from registry.values.durations import SECOND, parse_duration
 
 #: Every server is an instance of this service.
 SERVERS = "consul"

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 
 from dns.name import Name
 
-from registry.config.durations import SECOND
 from registry.config.values import AgentConfig, Soa
 from registry.dns.names import domain_name
 from registry.dns.records import TTL_MAX
+from registry.values.durations import SECOND
 
 #: Most records in a plain UDP answer, whatever the configuration says.
 UDP_RECORDS_MAX = 8

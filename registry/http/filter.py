@@ -33,8 +33,8 @@ from registry.errors import Rejected
 from registry.goflags import BOOLEANS
 from registry.http.api import HttpError
 from registry.state.mesh.settings import SETTINGS
-from registry.state.quote import quote
 from registry.state.regexp import PatternError, compile_pattern
+from registry.values.quote import quote
 
 if TYPE_CHECKING:
     from lark import Lark, Tree

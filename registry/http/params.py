@@ -15,12 +15,12 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from registry.config.durations import parse_duration
 from registry.goflags import BOOLEANS
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Parameters, json_response
 from registry.http.cache_control import CacheControl
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.quote import quote
+from registry.values.durations import parse_duration
+from registry.values.quote import quote
 
 U64_MAX = (1 << 64) - 1
 

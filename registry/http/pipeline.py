@@ -22,7 +22,6 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Timer
-from registry.config.durations import format_duration
 from registry.http import compression, params
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import ApiRequest, ApiResponse, HttpError, decode_path, text_response
@@ -40,6 +39,7 @@ from registry.http.routing import (
 )
 from registry.http.shapes.json_text import INDENT, escape_json
 from registry.http.shared_reads import SharedReads
+from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
 

@@ -32,6 +32,7 @@ from registry.raft.shell.reports import FollowerView
 from registry.server.members import MemberPool, MemberStatus, ServerMember, servers_of
 from registry.server.rpc.confirmation import is_responding
 from registry.state.operator import AutopilotSettings
+from registry.values.durations import MILLISECOND, SECOND
 
 logger = logging.getLogger("registry.server.autopilot")
 
@@ -42,15 +43,13 @@ ACT_INTERVAL_S = 10.0
 #: the member list starts empty, and a server that starts late must not lose its vote.
 UNSEEN_MAX_S = 60.0
 
-_MILLISECOND_NS = 1_000_000
-_SECOND_NS = 1_000_000_000
 
 #: Used unless the configuration or an operator sets other values.
 DEFAULT_SETTINGS = AutopilotSettings(
     cleanup_dead_servers=True,
-    last_contact_threshold_ns=200 * _MILLISECOND_NS,
+    last_contact_threshold_ns=200 * MILLISECOND,
     max_trailing_logs=250,
-    server_stabilization_time_ns=10 * _SECOND_NS,
+    server_stabilization_time_ns=10 * SECOND,
 )
 
 
@@ -139,7 +138,7 @@ def is_healthy(outlook: Outlook, server_id: str) -> bool:
         return False
     trailing = outlook.last_index - follower.match
     return (
-        follower.silence_ms * _MILLISECOND_NS <= settings.last_contact_threshold_ns
+        follower.silence_ms * MILLISECOND <= settings.last_contact_threshold_ns
         and follower.match_term == outlook.last_term
         and trailing <= settings.max_trailing_logs
     )
@@ -157,7 +156,7 @@ def promotions(outlook: Outlook, since: Mapping[str, HealthChange]) -> dict[str,
 
     Returns monotonic times in seconds, by server id.
     """
-    wait_s = outlook.settings.server_stabilization_time_ns / _SECOND_NS
+    wait_s = outlook.settings.server_stabilization_time_ns / SECOND
     due: dict[str, float] = {}
     for server in outlook.configuration.servers:
         member, known = outlook.member(server.id), since.get(server.id)

@@ -27,21 +27,14 @@ from registry.hooks import Change, ChangeSink, PlaceLost
 from registry.server.standing_tasks import StandingTasks
 from registry.server.validation import shown_origin
 from registry.state.base import Command
-from registry.state.catalog.records import (
-    CHECKS,
-    NODES,
-    SERF_CHECK_ID,
-    SERVICES,
-    Check,
-    Node,
-    Service,
-)
+from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
 from registry.state.kv import ENTRIES, KvEntry
 from registry.state.machine import StateMachine
 from registry.state.sinks import TOPIC, AdvanceSink, sink_cursor
 from registry.state.topics import ANY_TREE
 from registry.storage.store import Reader, prefix_stop
+from registry.values.catalog import SERF_CHECK_ID, Check, Node, Service
 
 logger = logging.getLogger("registry.server.changes")
 

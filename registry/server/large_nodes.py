@@ -14,12 +14,14 @@ from typing import Any, Final
 
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import CRITICAL, checks_of_node, services_of_node
+from registry.state.catalog.records import checks_of_node, services_of_node
 from registry.state.kv import held_keys
 from registry.state.machine import StateMachine
-from registry.state.sessions import Session, SessionDestroy, sessions_of_check, sessions_of_node
+from registry.state.sessions import SessionDestroy, sessions_of_check, sessions_of_node
 from registry.storage.store import Reader
 from registry.tasks import task_group
+from registry.values.catalog import CRITICAL
+from registry.values.session import Session
 
 #: A command with fewer parts than this is applied as it is. Larger ones are proposed in groups of
 #: this size: a whole group may be applied in one turn of the event loop.

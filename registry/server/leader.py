@@ -35,7 +35,6 @@ from registry.state.level import RaiseLevel, has_level
 from registry.state.machine import StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot
 from registry.state.sessions import (
-    Session,
     SessionCreate,
     SessionDestroy,
     SessionRenew,
@@ -44,6 +43,8 @@ from registry.state.sessions import (
 )
 from registry.state.topics import ALL
 from registry.tasks import task_group
+from registry.values.durations import SECOND
+from registry.values.session import Session
 
 logger = logging.getLogger("registry.server.leader")
 
@@ -53,7 +54,6 @@ RETRY_SECONDS = 1.0
 #: How often expired tombstones are deleted. Consul has the same granularity for their 15 minutes.
 REAP_INTERVAL_SECONDS = 30.0
 
-NANOSECONDS = 1_000_000_000
 
 #: The commands whose results the leader's session timers follow.
 SESSION_COMMANDS: Final = (SessionCreate, SessionRenew, SessionDestroy)
@@ -141,12 +141,12 @@ class LeaderDuties:
         """Update the session timers after one of `SESSION_COMMANDS` was applied."""
         if isinstance(command, SessionCreate | SessionRenew):
             if isinstance(result, Session) and result.ttl_ns:
-                self.timers.renew(result.id, result.ttl_ns / NANOSECONDS)
+                self.timers.renew(result.id, result.ttl_ns / SECOND)
         elif isinstance(command, SessionDestroy):
             if result is False:  # renewed just before it expired: restart its timer
                 session = find_session(self._machine.reader, command.id)
                 if isinstance(session, Session):
-                    self.timers.renew(session.id, session.ttl_ns / NANOSECONDS)
+                    self.timers.renew(session.id, session.ttl_ns / SECOND)
             else:
                 self.timers.forget(command.id)
 
@@ -192,7 +192,7 @@ class LeaderDuties:
         while True:
             with self._machine.topics.waiting((ALL,)) as restored:
                 _, sessions = SessionsWithTtl().run(self._machine.reader)
-                self.timers.reset({s.id: s.ttl_ns / NANOSECONDS for s in sessions})
+                self.timers.reset({s.id: s.ttl_ns / SECOND for s in sessions})
                 await restored.event.wait()
             self.reconciler.request_pass()
 

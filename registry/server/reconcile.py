@@ -52,21 +52,10 @@ from registry.server.reading.long_reads import read_on_snapshot
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
-from registry.state.catalog.records import (
-    CRITICAL,
-    PASSING,
-    SERF_CHECK_ID,
-    Check,
-    Node,
-    Service,
-    Weights,
-    fold,
-    get_check,
-    get_node,
-    get_service,
-)
+from registry.state.catalog.records import fold, get_check, get_node, get_service
 from registry.state.machine import StateMachine
 from registry.storage.store import Reader
+from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 
 logger = logging.getLogger("registry.server.reconcile")
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgspec
 
-from registry.state.bounds import TimeMs
 from registry.state.overlay import Overlay
 from registry.state.rows import index_row
 from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
+from registry.values.bounds import TimeMs
 
 if TYPE_CHECKING:
     from registry.state.machine import StateMachine

@@ -25,24 +25,6 @@ _INT64_MAX: Final = (1 << 63) - 1
 _FLOAT_MAX: Final = 1.7976931348623157e308
 
 
-class Bound:
-    """A constraint in an annotation: `Annotated[int, Bound(ge=0)]`.
-
-    Takes the arguments of `msgspec.Meta`. A plain `Meta` would also constrain the decoder of the
-    log.
-    """
-
-    def __init__(self, **constraints: Any) -> None:
-        self.meta = msgspec.Meta(**constraints)
-
-
-#: A log index or a client's flags: an unsigned integer of 64 bits.
-Unsigned = Annotated[int, Bound(ge=0)]
-
-#: Milliseconds since 1970. The sum of such a time and any delay still fits in 64 bits.
-TimeMs = Annotated[int, Bound(ge=0, le=1 << 62)]
-
-
 class _Anything:
     """A placeholder type for untyped data."""
 

@@ -31,13 +31,13 @@ from typing import Annotated, Final
 import msgspec
 
 from registry.state.base import Transaction, WriteOrigin
-from registry.state.bounds import Bound, Unsigned
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.kv import ENTRIES
 from registry.state.overlay import DeletedRange
 from registry.state.topics import ALL
 from registry.storage.keys import AGENT, encode_parts, encode_u64
 from registry.storage.store import Batch, Snapshot, Store, prefix_stop
+from registry.values.bounds import Bound, Unsigned
 
 #: Prefixes of the tables whose changes are recorded.
 FOLLOWED: Final = (ENTRIES, NODES.prefix, SERVICES.prefix, CHECKS.prefix)

@@ -30,13 +30,13 @@ from typing import ClassVar, Final
 import msgspec
 
 from registry.state.base import Command, Listing, Query, Transaction, max_index
-from registry.state.bounds import Unsigned
 from registry.state.level import has_level
 from registry.state.rows import any_row, u64_row
 from registry.state.tables import prefixes_of
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
+from registry.values.bounds import Unsigned
 
 #: How long a deletion counts for the index of a listing.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000

@@ -15,12 +15,12 @@ import msgspec
 
 from registry.state import kv
 from registry.state.base import Command, MemoryQuery, Query, Refused, Transaction
-from registry.state.bounds import Unsigned
 from registry.state.kv import KvEntry
-from registry.state.quote import quote
 from registry.state.sessions import find_session
 from registry.state.topics import Topic, kv_topic
 from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
+from registry.values.quote import quote
 
 if TYPE_CHECKING:
     from registry.state.machine import StateMachine

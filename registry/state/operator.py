@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from registry.state.base import Command, Query, Transaction
-from registry.state.bounds import Unsigned
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
 
 _KEY = "autopilot"
 

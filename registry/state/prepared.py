@@ -21,59 +21,23 @@ import msgspec
 
 from registry.state import sessions
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.bounds import Unsigned
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceHealth, with_checks
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
-from registry.state.catalog.records import CRITICAL, PASSING, fold
+from registry.state.catalog.records import fold
 from registry.state.regexp import PatternError, compile_pattern
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-
-PREFIX_TEMPLATE = "name_prefix_match"
+from registry.values.catalog import CRITICAL, PASSING
+from registry.values.prepared_query import (
+    PREFIX_TEMPLATE,
+    PreparedQuery,
+    ServiceQuery,
+)
 
 _INDEX = "prepared-queries"
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
-
-
-class Template(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    type: str = ""  # "" (no template) or PREFIX_TEMPLATE
-    regexp: str = ""
-    remove_empty_tags: bool = False
-
-
-class Failover(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Datacenters to query if this one has no healthy instance."""
-
-    nearest_n: int = 0
-    datacenters: tuple[str, ...] | None = None
-
-
-class ServiceQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The conditions for instances. The API shows None and empty values differently."""
-
-    service: str = ""
-    failover: Failover = Failover()
-    only_passing: bool = False
-    ignore_check_ids: tuple[str, ...] | None = None
-    near: str = ""
-    tags: tuple[str, ...] | None = None  # all required; a tag after "!" is excluded
-    node_meta: dict[str, str] | None = None
-    service_meta: dict[str, str] | None = None
-    connect: bool = False
-
-
-class PreparedQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    id: str = ""
-    name: str = ""
-    session: str = ""  # the query is deleted when it ends
-    token: str = ""
-    template: Template = Template()
-    service: ServiceQuery = ServiceQuery()
-    dns_ttl: str = ""  # a duration, as the client wrote it
-    create_index: Unsigned = 0
-    modify_index: Unsigned = 0
 
 
 class QueryId(msgspec.Struct, frozen=True):

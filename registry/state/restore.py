@@ -34,12 +34,12 @@ import msgspec
 from registry.background import Pace
 from registry.errors import StorageError
 from registry.state.base import Command, Refused, Transaction
-from registry.state.bounds import Unsigned
 from registry.state.dump import STATE_STOP, BadDump, Pair, read_dump
 from registry.state.rows import INDEX_MAX, RowReader, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store
+from registry.values.bounds import Unsigned
 
 #: The size of a piece, which is one log entry. Writing and replicating it takes 1 to 2 ms.
 PIECE_BYTES: Final = 256 << 10

@@ -11,10 +11,10 @@ import hashlib
 import msgspec
 
 from registry.state.base import Command, Refused, Transaction
-from registry.state.bounds import Unsigned
 from registry.state.topics import ALL
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import prefix_stop
+from registry.values.bounds import Unsigned
 
 _STAGED = STATE + encode_parts("restore")
 _STOP = prefix_stop(STATE) or b""

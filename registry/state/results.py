@@ -17,8 +17,8 @@ import msgspec
 
 from registry.errors import Corrupt
 from registry.state.base import Command, Query, Refused
-from registry.state.catalog.records import Check, Node, Service
 from registry.state.txn import KvResult, TxnError, TxnOutcome
+from registry.values.catalog import Check, Node, Service
 
 _encoder = msgspec.msgpack.Encoder()
 

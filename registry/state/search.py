@@ -20,10 +20,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from registry.state.base import Query
-from registry.state.bounds import Unsigned
 from registry.state.kv import ENTRIES, decode_entry, get_entry, table_index
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, kv_tree_topic
 from registry.storage.store import Reader, prefix_stop
+from registry.values.bounds import Unsigned
 
 #: The highest number of cached characters. Most take one byte, those of some languages two.
 TEXT_MAX: Final = 64 << 20

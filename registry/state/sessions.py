@@ -28,17 +28,19 @@ import msgspec
 
 from registry.state import kv, uuids
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.catalog.records import CRITICAL, fold, get_check, get_node
+from registry.state.catalog.records import fold, get_check, get_node
 from registry.state.rows import text_key, u64_row
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
+from registry.values.catalog import CRITICAL
+from registry.values.durations import MILLISECOND
+from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
 
 #: The longest lock delay. A longer one is reduced when the session ends.
 LOCK_DELAY_MAX_MS: Final = 60 * 1000
 
-RELEASE, DELETE = "release", "delete"
 
 _INDEX = "sessions"
 _NODES = STATE + encode_parts("session-nodes")
@@ -46,35 +48,6 @@ _CHECKS = STATE + encode_parts("session-checks")
 _RENEWALS = STATE + encode_parts("session-renewals")
 
 PLAIN_ROWS: Final = {_NODES: text_key, _CHECKS: text_key, _RENEWALS: u64_row}
-
-
-class ServiceCheck(msgspec.Struct, frozen=True):
-    """A reference to a service's check on which a session depends."""
-
-    id: str
-    namespace: str = ""
-
-
-class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """One session. For a list, None is what the API shows as null."""
-
-    id: str
-    name: str = ""
-    node: str
-    lock_delay_ns: int = 0
-    behavior: str = RELEASE
-    ttl: str = ""  # as the client wrote it
-    ttl_ns: int = 0  # 0 = the session does not expire
-    node_checks: tuple[str, ...] | None = None
-    service_checks: tuple[ServiceCheck, ...] | None = None
-    checks: tuple[str, ...] | None = None  # the older name of node_checks
-    create_index: int = 0
-    modify_index: int = 0
-
-    def check_ids(self) -> list[str]:
-        """The ids of all checks on which the session depends, in the order of their validation."""
-        named = [*(self.checks or ()), *(self.node_checks or ())]
-        return named + [check.id for check in self.service_checks or ()]
 
 
 _sessions = Table("sessions", Session)
@@ -159,7 +132,7 @@ def end_session(tx: Transaction, session: Session) -> None:
     """Delete the session, release or delete its keys, and call the listeners."""
     key = _normalized_id(session.id)
     _delete_session(tx, key, session)
-    delay_ms = min(session.lock_delay_ns // 1_000_000, LOCK_DELAY_MAX_MS)
+    delay_ms = min(session.lock_delay_ns // MILLISECOND, LOCK_DELAY_MAX_MS)
     until_ms = tx.now_ms + delay_ms if delay_ms > 0 else 0
     kv.release_keys(tx, session.id, kv.Release(session.behavior == DELETE, until_ms))
     for listener in _end_listeners:
@@ -277,7 +250,7 @@ def _was_renewed(tx: Transaction, session: Session) -> bool:
     raw = tx.get(_RENEWALS + _normalized_id(session.id).encode())
     # If the clock of an earlier leader was ahead, its timestamps must not keep a session alive for
     # long.
-    return raw is not None and 0 <= tx.now_ms - decode_u64(raw) < session.ttl_ns // 1_000_000
+    return raw is not None and 0 <= tx.now_ms - decode_u64(raw) < session.ttl_ns // MILLISECOND
 
 
 class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):

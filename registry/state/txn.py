@@ -16,26 +16,19 @@ import msgspec
 
 from registry.state import kv, locks
 from registry.state.base import Command, Query, Refused, Transaction
-from registry.state.bounds import Bound, Unsigned
 from registry.state.catalog import checks as catalog_checks
 from registry.state.catalog import nodes as catalog_nodes
 from registry.state.catalog import rules as catalog_rules
 from registry.state.catalog import services as catalog_services
-from registry.state.catalog.records import (
-    Check,
-    Node,
-    Service,
-    get_check,
-    get_node,
-    get_node_by_id,
-    get_service,
-)
+from registry.state.catalog.records import get_check, get_node, get_node_by_id, get_service
 from registry.state.kv import KvEntry
 from registry.state.level import has_level
-from registry.state.quote import quote
 from registry.state.topics import Topic
 from registry.state.uuids import strict_uuid_error
 from registry.storage.store import Reader, prefix_stop
+from registry.values.bounds import Bound, Unsigned
+from registry.values.catalog import Check, Node, Service
+from registry.values.quote import quote
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = 64

@@ -17,9 +17,9 @@ from playwright.sync_api import Page, Request, expect
 
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Check, Service
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess, wait_until
+from registry.values.catalog import Check, Service
 from support.turns import fill_store
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(1200)]

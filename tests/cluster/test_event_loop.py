@@ -26,10 +26,10 @@ from registry.membership.swim import lzw
 from registry.membership.swim.wire import NODES_MAX, MessageType, PushPull, encode_push_pull
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Check, Service
 from registry.state.kv import KvSet
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from registry.values.catalog import Check, Service
 from support.turns import LoopProbe, fill_store
 
 pytestmark = [pytest.mark.alone, pytest.mark.timeout(600)]

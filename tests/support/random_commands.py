@@ -27,7 +27,6 @@ from registry.state.catalog.orders import (
     RegistrationSource,
     ReportSources,
 )
-from registry.state.catalog.records import Check, Node, Service
 from registry.state.changes import Cursor
 from registry.state.kv import (
     KvCas,
@@ -42,15 +41,7 @@ from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.state.operator import AutopilotSettings, SetAutopilot
-from registry.state.prepared import (
-    PREFIX_TEMPLATE,
-    CreateQuery,
-    DeleteQuery,
-    PreparedQuery,
-    ServiceQuery,
-    Template,
-    UpdateQuery,
-)
+from registry.state.prepared import CreateQuery, DeleteQuery, UpdateQuery
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import (
@@ -61,6 +52,8 @@ from registry.state.txn import (
     Txn,
     TxnOperation,
 )
+from registry.values.catalog import Check, Node, Service
+from registry.values.prepared_query import PREFIX_TEMPLATE, PreparedQuery, ServiceQuery, Template
 
 NODE_IDS: Final = (
     "aa000000-0000-4000-8000-000000000001",

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Protocol, runtime_checkable
 from registry.agent.clock import Clock
 from registry.agent.http_clients import HttpClients
 from registry.config.definitions import CheckDefinition
-from registry.config.durations import format_duration
 from registry.hooks import CheckField, CheckResult
 from registry.state.topics import Waiter
+from registry.values.durations import format_duration
 
 if TYPE_CHECKING:
     from registry.agent.facade import Backend

@@ -9,7 +9,7 @@ from registry.agent.http_clients import reason_of
 from registry.agent.output import OutputTail
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
-from registry.state.quote import quote
+from registry.values.quote import quote
 
 USER_AGENT = "Consul Health Check"
 ACCEPT = "text/plain, text/*, */*"

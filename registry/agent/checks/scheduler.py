@@ -23,9 +23,10 @@ from registry.agent.checks.base import (
     timeout_of,
 )
 from registry.agent.clock import Clock, pause
-from registry.config.definitions import SECOND, CheckDefinition
+from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult, CheckRunner
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

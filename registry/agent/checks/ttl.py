@@ -5,8 +5,9 @@ from __future__ import annotations
 
 from registry.agent.checks.base import CRITICAL, CheckContext, Report
 from registry.agent.clock import Clock, LoopClock, Wakeup
-from registry.config.definitions import SECOND, CheckDefinition
+from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.durations import SECOND
 
 
 class TtlRunner:

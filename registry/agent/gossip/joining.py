@@ -15,9 +15,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from registry.agent.facade import Membership
-from registry.config.durations import SECOND, format_duration
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable
+from registry.values.durations import SECOND, format_duration
 
 logger = logging.getLogger("registry.agent")
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 
 from registry import COMPATIBLE_VERSION
-from registry.config.durations import MILLISECOND
 from registry.config.values import AgentConfig, Gossip
 from registry.membership.agent_tags import AgentTags
 from registry.membership.merge_rules import LanRules, WanRules
@@ -19,6 +18,7 @@ from registry.membership.settings import Meter, Network, PoolSettings
 from registry.membership.swim.config import SwimConfig
 from registry.state.base import FEATURE_LEVEL
 from registry.state.regexp import compile_pattern
+from registry.values.durations import MILLISECOND
 
 
 def lan_settings(

@@ -11,8 +11,8 @@ from registry.agent.checks.base import CRITICAL
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import NotFound, Rejected
 from registry.hooks import CheckRunner
-from registry.state.quote import quote
 from registry.state.topics import Topic, TopicHub, Waiter
+from registry.values.quote import quote
 
 #: The source of a record.
 FROM_API, FROM_FILE = "api", "file"

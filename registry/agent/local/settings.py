@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from registry.agent.http_clients import ClientTls
-from registry.config.definitions import MINUTE, SECOND
+from registry.values.durations import MINUTE, SECOND
 
 if TYPE_CHECKING:
     from registry.config.values import AgentConfig

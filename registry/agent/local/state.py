@@ -29,11 +29,12 @@ from registry.agent.services import (
     maintenance_id,
 )
 from registry.config.definition_rules import DefinitionRefused
-from registry.config.definitions import SECOND, CheckDefinition, ServiceDefinition
+from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import RegistryError, Rejected
 from registry.hooks import CheckResult, CheckType
-from registry.state.quote import quote
 from registry.state.topics import Waiter
+from registry.values.durations import SECOND
+from registry.values.quote import quote
 
 if TYPE_CHECKING:
     from registry.agent.facade import Backend

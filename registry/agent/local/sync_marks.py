@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from registry.agent.clock import Clock
 from registry.agent.local.records import LocalCheck, LocalService, Records
-from registry.config.definitions import SECOND
 from registry.errors import RegistryError
 from registry.state.topics import Topic
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 

@@ -10,9 +10,9 @@ from typing import Protocol, runtime_checkable
 from registry.agent.http_clients import HttpClients, reason_of
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
-from registry.config.definitions import SECOND, WatchDefinition
-from registry.config.durations import format_duration
+from registry.config.definitions import WatchDefinition
 from registry.hooks import WatchHandler
+from registry.values.durations import SECOND, format_duration
 
 logger = logging.getLogger("registry.agent")
 

@@ -49,7 +49,7 @@ DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
 
 
 def debug(call: Invocation) -> int:
-    from registry.config.durations import format_duration
+    from registry.values.durations import format_duration
 
     if call.arguments:
         raise CommandError("==> debug: Too many arguments provided, expected 0")

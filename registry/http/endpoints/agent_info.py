@@ -45,7 +45,7 @@ from registry.http.options import FILTER, argument, json_body, shows
 from registry.http.reads import apply_filter
 from registry.http.shapes.debug_config import debug_config, shown_config
 from registry.plugins.shown_settings import shown_unread
-from registry.state.quote import listed
+from registry.values.quote import listed
 
 routes = Routes()
 

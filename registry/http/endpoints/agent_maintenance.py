@@ -7,7 +7,7 @@ from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, empty_
 from registry.http.operations import Operation
 from registry.http.options import ENABLE, REASON
 from registry.http.params import refuse_namespace
-from registry.state.quote import quote
+from registry.values.quote import quote
 
 routes = Routes()
 

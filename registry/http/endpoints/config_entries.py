@@ -37,7 +37,7 @@ from registry.state.mesh.entries import (
     stored_name,
 )
 from registry.state.mesh.settings import ENTRY_KINDS
-from registry.state.quote import quote
+from registry.values.quote import quote
 
 routes = Routes()
 

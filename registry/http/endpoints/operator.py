@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.facade import AgentFacade
-from registry.config.durations import MILLISECOND, format_duration, parse_duration
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -29,7 +28,8 @@ from registry.server.autopilot import ServerHealth
 from registry.server.gossip_keys import KeyOperation, PoolKeys
 from registry.server.rpc.calls import AutopilotCall, FactsCall, RemoveCall
 from registry.state.operator import AutopilotRecord, AutopilotSettings, GetAutopilot, SetAutopilot
-from registry.state.quote import quote
+from registry.values.durations import MILLISECOND, format_duration, parse_duration
+from registry.values.quote import quote
 
 routes = Routes()
 

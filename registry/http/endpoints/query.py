@@ -11,7 +11,6 @@ import msgspec
 
 from registry.agent import prepared_queries
 from registry.config.definition_rules import metadata_error
-from registry.config.durations import MILLISECOND, parse_duration
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -62,16 +61,15 @@ from registry.state.prepared import (
     ExecuteQuery,
     Execution,
     ExplainQuery,
-    Failover,
     GetQuery,
     ListQueries,
-    PreparedQuery,
-    ServiceQuery,
     UpdateQuery,
     modifiable,
     query_error,
 )
-from registry.state.quote import quote
+from registry.values.durations import MILLISECOND, parse_duration
+from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery
+from registry.values.quote import quote
 
 routes = Routes()
 

@@ -6,7 +6,6 @@ from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 
-from registry.config.durations import HOUR, format_duration, parse_duration
 from registry.http import errors, params
 from registry.http.api import (
     ApiRequest,
@@ -34,10 +33,6 @@ from registry.http.shapes.body_readers import (
 )
 from registry.state.base import Query, Refused
 from registry.state.sessions import (
-    DELETE,
-    RELEASE,
-    ServiceCheck,
-    Session,
     SessionCreate,
     SessionDestroy,
     SessionInfo,
@@ -45,6 +40,8 @@ from registry.state.sessions import (
     SessionRenew,
     SessionsOfNode,
 )
+from registry.values.durations import HOUR, format_duration, parse_duration
+from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
 
 routes = Routes()
 

@@ -43,8 +43,6 @@ from registry.http.shapes.catalog_views import (
     service_view,
 )
 from registry.state.base import ReadResult
-from registry.state.catalog.records import Check, CheckSpec, Node, Service
-from registry.state.quote import quote
 from registry.state.txn import (
     OPERATIONS_MAX,
     TOO_MANY,
@@ -59,6 +57,8 @@ from registry.state.txn import (
     TxnRead,
     is_write,
 )
+from registry.values.catalog import Check, CheckSpec, Node, Service
+from registry.values.quote import quote
 
 routes = Routes()
 

@@ -2,7 +2,7 @@
 
 Each object of the API is described once for each direction, by an annotated type:
 
-- A request body is read into a record of `registry.state`. `body_readers` derives the fields, their
+- A request body becomes a record of `registry.values`. `body_readers` derives the fields, their
   readers and the schema from the record.
 - An answer is a `View`. Its annotations give the order of the fields, the schema, and what
   `?filter=` can select.

@@ -18,12 +18,12 @@ import msgspec
 
 from registry.config.absent_features import absence_reason, is_absent
 from registry.config.api_names import spelled
-from registry.config.durations import parse_duration
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import DURATION
 from registry.http.params import decode_json
 from registry.state.base import Command
-from registry.state.bounds import Unsigned
+from registry.values.bounds import Unsigned
+from registry.values.durations import parse_duration
 
 
 class BodyError(ValueError):

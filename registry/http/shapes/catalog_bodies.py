@@ -17,8 +17,7 @@ from registry.http.shapes.body_readers import (
 from registry.http.shapes.check_definitions import read_definition
 from registry.http.shapes.mesh_settings import read_connect, read_proxy
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import Check, Service
-from registry.state.catalog.service_ports import ServicePort
+from registry.values.catalog import Check, Service, ServicePort
 
 _PORTS = many(record(ServicePort))
 

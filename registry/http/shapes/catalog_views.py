@@ -15,8 +15,7 @@ from registry.http.shapes.mesh_settings import ConnectSettings, ProxySettings, p
 from registry.http.shapes.views import View
 from registry.state.catalog.health import InstanceHealth
 from registry.state.catalog.queries import NodeServicesResult, ServiceInstance
-from registry.state.catalog.records import Check, Node, Service, Weights
-from registry.state.catalog.service_ports import ServicePort
+from registry.values.catalog import Check, Node, Service, ServicePort, Weights
 
 
 class NodeView(View, frozen=True):

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from registry.http.shapes.catalog_views import check_view, node_view, service_view
-from registry.state.catalog.records import Check, Node, Service
+from registry.values.catalog import Check, Node, Service
 
 
 def show_record(record: Node | Service | Check) -> Any:

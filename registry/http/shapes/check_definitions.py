@@ -7,7 +7,6 @@ from typing import Any
 from msgspec.structs import fields
 
 from registry.config.api_names import spelled
-from registry.config.durations import format_duration
 from registry.http.shapes.body_readers import (
     Field,
     duration,
@@ -19,7 +18,8 @@ from registry.http.shapes.body_readers import (
     texts,
     unsigned,
 )
-from registry.state.catalog.records import CheckSpec
+from registry.values.catalog import CheckSpec
+from registry.values.durations import format_duration
 
 #: Fields of `CheckSpec` with their names in the API.
 _NAMES = {field.name: spelled(field.name.removesuffix("_ns")) for field in fields(CheckSpec)}

@@ -17,12 +17,12 @@ from math import isfinite
 from typing import Any, Final, NamedTuple
 
 from registry.config.absent_features import is_absent
-from registry.config.durations import format_duration, parse_duration
 from registry.goflags import BOOLEANS
 from registry.http.operations import DURATION
 from registry.http.shapes.body_readers import BodyError, JsonReader, reader
 from registry.state.mesh.settings import ENTRY_KINDS, SETTINGS, Setting, folded
-from registry.state.quote import quote
+from registry.values.durations import format_duration, parse_duration
+from registry.values.quote import quote
 
 _I64_MAX: Final = (1 << 63) - 1
 _U32_MAX: Final = (1 << 32) - 1

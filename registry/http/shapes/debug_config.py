@@ -14,8 +14,8 @@ from typing import Any, Final
 import msgspec
 
 from registry import COMPATIBLE_VERSION
-from registry.config.durations import format_duration
 from registry.config.values import AgentConfig
+from registry.values.durations import format_duration
 
 _SECRET = re.compile(
     r"encrypt$|(^|_)(token|secret|password)s?$|^(master|agent|agent_master|default|replication)$"

@@ -35,7 +35,7 @@ from registry.state.catalog.orders import (
     OrdersOfNode,
     RegistrationSource,
 )
-from registry.state.catalog.records import CRITICAL, SERF_CHECK_ID, Check
+from registry.values.catalog import CRITICAL, SERF_CHECK_ID, Check
 
 routes = Routes()
 

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-SECOND_MS = 1000
-MINUTE_MS = 60 * SECOND_MS
-HOUR_MS = 60 * MINUTE_MS
+from registry.values.durations import HOUR_MS, MINUTE_MS, SECOND_MS
 
 #: No configuration may allow larger user events: a packet must have room for other messages too.
 USER_EVENT_BYTES_CEILING = 9 * 1024

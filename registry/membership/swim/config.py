@@ -8,8 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.membership.interfaces import Versions
-
-SECOND_MS = 1000
+from registry.values.durations import SECOND_MS
 
 
 class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):

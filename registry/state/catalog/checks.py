@@ -12,10 +12,8 @@ from registry.state.catalog.records import (
     CHECKS,
     CHECKS_BY_SERVICE,
     CHECKS_BY_STATE,
-    CRITICAL,
     INSTANCE_CHECKS,
     NODE_CHECKS,
-    Check,
     NodeChecksOf,
     Pointer,
     fold,
@@ -38,6 +36,7 @@ from registry.state.catalog.writes import (
     with_indexes,
 )
 from registry.state.topics import table_topic
+from registry.values.catalog import CRITICAL, Check
 
 
 def set_check(tx: Transaction, check: Check) -> Refused | None:

@@ -9,10 +9,11 @@ from __future__ import annotations
 from registry.state.base import Command, Refused, Transaction
 from registry.state.catalog.checks import delete_check, set_check
 from registry.state.catalog.nodes import delete_node, set_node
-from registry.state.catalog.records import Check, Node, Service, get_node
+from registry.state.catalog.records import get_node
 from registry.state.catalog.rules import node_error, prepare_check, prepare_service
 from registry.state.catalog.services import delete_service, set_service
 from registry.state.catalog.writes import is_same
+from registry.values.catalog import Check, Node, Service
 
 
 class Register(Command, tag="catalog-register", frozen=True, kw_only=True):

@@ -25,11 +25,7 @@ from registry.state.catalog.records import (
     INSTANCE_CHECKS,
     INSTANCES,
     NODES,
-    PASSING,
-    Check,
-    Node,
     Pointer,
-    Service,
     checks_of_instance,
     checks_of_node,
     fold,
@@ -49,6 +45,7 @@ from registry.state.catalog.topics import (
 from registry.state.mesh.entries import ingress_gateways_of, services_of_gateway
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.values.catalog import PASSING, Check, Node, Service
 
 #: The tables (and indexes) of queries over the whole catalog.
 _TABLES = ("nodes", "services", "checks")

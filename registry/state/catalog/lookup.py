@@ -14,9 +14,7 @@ from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
     NODE_IDS,
-    Node,
     NodeName,
-    Service,
     fold,
     get_node,
     get_service,
@@ -31,6 +29,7 @@ from registry.state.catalog.topics import (
 )
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.values.catalog import Node, Service
 
 
 def find_node(reader: Reader, name_or_id: str) -> Node | None:

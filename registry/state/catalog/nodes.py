@@ -7,11 +7,8 @@ from registry.state.base import Refused, Transaction
 from registry.state.catalog import coordinates, orders
 from registry.state.catalog.checks import delete_check
 from registry.state.catalog.records import (
-    CRITICAL,
     NODE_IDS,
     NODES,
-    SERF_CHECK_ID,
-    Node,
     NodeName,
     checks_of_node,
     fold,
@@ -30,6 +27,7 @@ from registry.state.catalog.writes import (
     with_indexes,
 )
 from registry.state.topics import table_topic
+from registry.values.catalog import CRITICAL, SERF_CHECK_ID, Node
 
 
 def set_node(tx: Transaction, node: Node) -> Refused | None:

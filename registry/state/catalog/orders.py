@@ -18,12 +18,12 @@ from typing import ClassVar, Final
 import msgspec
 
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.bounds import Unsigned
 from registry.state.catalog.records import fold, get_node, get_service
 from registry.state.catalog.services import delete_service
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
 
 #: The kinds of orders.
 REMOVE: Final = "remove"

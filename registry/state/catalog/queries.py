@@ -21,17 +21,11 @@ from registry.state.catalog.lookup import (
     instances_index,
     node_topics,
 )
-from registry.state.catalog.records import (
-    INSTANCES,
-    NODES,
-    Node,
-    Service,
-    get_node,
-    services_of_node,
-)
+from registry.state.catalog.records import INSTANCES, NODES, get_node, services_of_node
 from registry.state.catalog.topics import instances_topic
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.values.catalog import Node, Service
 
 
 class ServiceInstance(msgspec.Struct, frozen=True, gc=False):

@@ -1,4 +1,4 @@
-"""The catalog's records (nodes, services, checks), their tables, and functions to read them.
+"""The catalog's tables of nodes, services and checks, and functions to read them.
 
 Lookups ignore the case of names and ids, as the API does; the records keep the original spelling.
 Each read of the API is one range or one key of these tables:
@@ -22,119 +22,12 @@ them consistent.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import msgspec
 
-from registry.state.bounds import Unsigned
-from registry.state.catalog.service_ports import ServicePort
 from registry.state.tables import Table
 from registry.storage.store import Reader
-
-PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
-
-#: The check that shows whether the node is alive in the gossip pool.
-SERF_CHECK_ID = "serfHealth"
-
-
-class Node(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """One machine. `id` is a UUID, or "" for a node without an agent."""
-
-    node: str
-    id: str = ""
-    address: str = ""
-    datacenter: str = ""
-    tagged_addresses: dict[str, str] | None = None
-    meta: dict[str, str] | None = None
-    create_index: Unsigned = 0
-    modify_index: Unsigned = 0
-
-
-class ServiceAddress(msgspec.Struct, frozen=True, gc=False):
-    address: str
-    port: int = 0
-
-
-class Weights(msgspec.Struct, frozen=True, gc=False):
-    """DNS weights of an instance, by the status of its checks."""
-
-    passing: int = 1
-    warning: int = 1
-
-
-class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """One instance of a service on a node.
-
-    None and empty values differ, because the API shows them differently. `proxy` and `connect` are
-    mesh settings in the API's spelling; they are only stored and returned. In a command, `weights`
-    None means the default; in the store it is always set.
-    """
-
-    id: str = ""
-    name: str = ""
-    node: str = ""  # set by the catalog
-    kind: str = ""
-    tags: tuple[str, ...] | None = None
-    address: str = ""
-    tagged_addresses: dict[str, ServiceAddress] | None = None
-    meta: dict[str, str] | None = None
-    port: int = 0
-    ports: tuple[ServicePort, ...] | None = None  # if set, `port` equals the default one of them
-    weights: Weights | None = None
-    enable_tag_override: bool = False
-    proxy: dict[str, Any] | None = None
-    connect: dict[str, Any] | None = None
-    create_index: Unsigned = 0
-    modify_index: Unsigned = 0
-
-
-class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """The definition of a check, which the catalog only stores. Durations are in nanoseconds."""
-
-    interval_ns: int = 0
-    output_max_size: int = 0
-    timeout_ns: int = 0
-    deregister_critical_service_after_ns: int = 0
-    http: str = ""
-    tls_skip_verify: bool = False
-    header: dict[str, list[str]] | None = None
-    method: str = ""
-    body: str = ""
-    tcp: str = ""
-    script_args: tuple[str, ...] | None = None
-    docker_container_id: str = ""
-    shell: str = ""
-    grpc: str = ""
-    grpc_use_tls: bool = False
-    alias_node: str = ""
-    alias_service: str = ""
-    ttl_ns: int = 0
-    tls_server_name: str = ""
-    tcp_use_tls: bool = False
-    udp: str = ""
-    os_service: str = ""
-
-
-class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
-    """One check of a node (`service_id` is "") or of a service instance on it.
-
-    `service_name` and `service_tags` are copied from the instance when the check is written, and
-    not updated later. The catalog accepts any text as status.
-    """
-
-    check_id: str = ""
-    name: str = ""
-    node: str = ""  # "" in a command means the node of the registration
-    status: str = ""  # "" in a command means critical
-    notes: str = ""
-    output: str = ""
-    service_id: str = ""
-    service_name: str = ""
-    service_tags: tuple[str, ...] | None = None
-    type: str = ""
-    definition: CheckSpec = CheckSpec()
-    create_index: Unsigned = 0
-    modify_index: Unsigned = 0
+from registry.values.catalog import Check, Node, Service
 
 
 class NodeChecksOf(msgspec.Struct, frozen=True):

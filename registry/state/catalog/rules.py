@@ -10,10 +10,9 @@ import re
 import msgspec
 
 from registry.state.base import Refused
-from registry.state.catalog.records import Check, CheckSpec, Service, Weights
-from registry.state.catalog.service_ports import ports_error, usual_port
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.state.uuids import strict_uuid_error
+from registry.values.catalog import Check, CheckSpec, Service, Weights, ports_error, usual_port
 
 #: Limits of service metadata (compatibility.md, section 9).
 _META_PAIRS_MAX, _META_KEY_MAX, _META_VALUE_MAX = 64, 128, 512

@@ -13,7 +13,6 @@ from registry.state.catalog.records import (
     INSTANCES,
     SERVICES,
     Pointer,
-    Service,
     checks_of_instance,
     fold,
     get_node,
@@ -35,6 +34,7 @@ from registry.state.catalog.writes import (
 )
 from registry.state.topics import table_topic
 from registry.storage.store import prefix_stop
+from registry.values.catalog import Service
 
 
 def set_service(tx: Transaction, node: str, service: Service) -> Refused | None:

@@ -18,15 +18,9 @@ from typing import Any
 import msgspec
 
 from registry.state.base import Transaction
-from registry.state.catalog.records import (
-    Check,
-    Node,
-    Service,
-    fold,
-    service_index,
-    services_of_node,
-)
+from registry.state.catalog.records import fold, service_index, services_of_node
 from registry.state.catalog.topics import instances_topic, service_topic
+from registry.values.catalog import Check, Node, Service
 
 
 def is_same(new: Any, old: Any) -> bool:

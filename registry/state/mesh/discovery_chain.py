@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from registry.state.quote import quote
+from registry.values.quote import quote
 
 EntryFields = Mapping[str, Any]
 #: Returns the settings of an entry by kind and name, or None if it does not exist.

@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.bounds import Unsigned
 from registry.state.catalog.records import fold
 from registry.state.mesh.discovery_chain import (
     ChainError,
@@ -26,10 +25,11 @@ from registry.state.mesh.discovery_chain import (
     validate_chain,
 )
 from registry.state.mesh.entry_rules import config_entry_error
-from registry.state.quote import quote
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.values.bounds import Unsigned
+from registry.values.quote import quote
 
 _INDEX = "config-entries"
 

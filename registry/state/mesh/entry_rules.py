@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from registry.state.quote import quote
+from registry.values.quote import quote
 
 EntryFields = Mapping[str, Any]
 

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from registry.state.quote import listed, quote
+from registry.values.quote import listed, quote
 
 PROXY_KIND: Final = "connect-proxy"
 GATEWAY_KINDS: Final = ("mesh-gateway", "terminating-gateway", "ingress-gateway")

@@ -9,14 +9,14 @@ import pytest
 from registry.agent.anti_entropy import AntiEntropy, NodeFacts, scale_factor
 from registry.agent.local.settings import LocalSettings
 from registry.agent.local.state import LocalState
-from registry.config.definitions import CheckDefinition, ServiceAddress, Weights
+from registry.config.definitions import CheckDefinition
 from registry.errors import NoLeader, RegistryError, Rejected
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
-from registry.state.catalog.records import Check, Node, Service
 from registry.testing.consensus import InstantBackend
+from registry.values.catalog import Check, Node, Service, ServiceAddress, Weights
 from support.local_agent import (
     FACTS,
     SECOND,

@@ -18,9 +18,9 @@ from registry.agent.gossip.joining import (
     keep_joining,
     retry_pauses,
 )
-from registry.config.durations import SECOND
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
+from registry.values.durations import SECOND
 
 
 class Pool:

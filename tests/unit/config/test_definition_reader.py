@@ -10,18 +10,12 @@ from hypothesis import strategies as st
 from registry.config.check_types import builtin_types
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
-from registry.config.definitions import (
-    CheckDefinition,
-    ServiceAddress,
-    ServiceDefinition,
-    WatchDefinition,
-    Weights,
-)
-from registry.config.durations import SECOND
+from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.keys import KeyProblem
 from registry.errors import ConfigError
 from registry.hooks import CheckField, CheckType
-from registry.state.catalog.service_ports import ServicePort
+from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.values.durations import SECOND
 
 IN_FILES = {
     "name": "web",

@@ -14,13 +14,9 @@ from registry.config.definition_rules import (
     validate_service,
     with_minimums,
 )
-from registry.config.definitions import (
-    CheckDefinition,
-    ServiceAddress,
-    ServiceDefinition,
-    Weights,
-)
-from registry.config.durations import MINUTE, SECOND
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.values.catalog import ServiceAddress, Weights
+from registry.values.durations import MINUTE, SECOND
 
 TTL = CheckDefinition(name="x", ttl_ns=SECOND)
 

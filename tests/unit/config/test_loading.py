@@ -14,13 +14,13 @@ from registry.agent.process.preparing import load_plugins, prepare
 from registry.agent.process.validate import validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
-from registry.config.durations import HOUR, MILLISECOND, SECOND
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import LoadedConfig, load_config, load_flags
 from registry.config.settling import HostFacts, settle
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins
+from registry.values.durations import HOUR, MILLISECOND, SECOND
 
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))
 SERVER = ["-server", "-data-dir=/nowhere/data"]

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from registry.config.durations import MINUTE, SECOND
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.values import AgentConfig, Ports
+from registry.values.durations import MINUTE, SECOND
 
 
 @pytest.mark.parametrize(

@@ -8,13 +8,13 @@ import dns.name
 import pytest
 from dns.rcode import Rcode
 
-from registry.config.durations import SECOND
 from registry.config.values import Soa
 from registry.dns.records import address_record, cname_record, soa_record
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Check, Service, ServiceAddress, Weights
-from registry.state.catalog.service_ports import ServicePort
-from registry.state.prepared import CreateQuery, PreparedQuery, ServiceQuery, Template
+from registry.state.prepared import CreateQuery
+from registry.values.catalog import Check, Service, ServiceAddress, ServicePort, Weights
+from registry.values.durations import SECOND
+from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.dns_core import NOW_S, DnsCore
 from support.state import Replica
 

@@ -32,9 +32,9 @@ from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion, hookimpl
 from registry.plugins import Plugins
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Service
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import make_facade
+from registry.values.catalog import Service
 
 HOST = "127.0.0.1"
 WEB = "web.service.consul."

@@ -15,12 +15,12 @@ from registry.http.ui import catalog as internal_ui
 from registry.http.ui.catalog import summary_json
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Check, Service
 from registry.state.catalog.summaries import ServiceSummary
 from registry.state.kv import KvSet
 from registry.state.pages import Pages, encode_pages
 from registry.state.sessions import SessionCreate
 from registry.testing.consensus import InstantBackend
+from registry.values.catalog import Check, Service
 
 ROWS = 300
 

@@ -11,7 +11,7 @@ from registry.http.api import HttpError
 from registry.http.filter import compile_filter
 from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, record
 from registry.http.shapes.views import View
-from registry.state.bounds import Unsigned
+from registry.values.bounds import Unsigned
 
 
 class Port(msgspec.Struct):

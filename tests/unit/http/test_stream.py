@@ -24,13 +24,13 @@ from registry.state import kv
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.records import Service
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.machine import encode_command
 from registry.state.recent import RecentChanges
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
+from registry.values.catalog import Service
 from support.mirror import Mirror
 from support.random_commands import RandomCommands
 from support.seeds import is_random, seed_from

@@ -8,10 +8,10 @@ import registry.state.kv
 from registry.http.endpoints import kv
 from registry.http.ui import summary as ui_summary
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Service
 from registry.state.kv import KvSet
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
+from registry.values.catalog import Service
 
 SUMMARY = "/v1/internal/ui/summary"
 

@@ -17,10 +17,10 @@ from registry.server.change_feed import ChangeFeed
 from registry.state import base
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import Check, Service
 from registry.state.changes import LAST, Cursor
 from registry.state.kv import TREE_KEYS_MAX, KvDelete, KvDeleteTree, KvSet
 from registry.state.sinks import sink_cursor
+from registry.values.catalog import Check, Service
 from support.servers import until
 from support.state import START_MS, Replica
 

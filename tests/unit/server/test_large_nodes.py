@@ -10,9 +10,10 @@ from registry.server.large_nodes import GROUP_MAX, propose_in_groups
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.records import Check, Service, get_node, services_of_node
+from registry.state.catalog.records import get_node, services_of_node
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionList
+from registry.values.catalog import Check, Service
 from support.state import Replica
 
 FAILED = Register(node="n", skip_node_update=True, checks=(Check(name="alive", status="critical"),))

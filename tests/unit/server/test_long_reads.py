@@ -23,10 +23,10 @@ from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
-from registry.state.catalog.records import Check, Service
 from registry.state.kv import KvKeys, KvList, KvSet
 from registry.state.pages import PAGE_BYTES, Pages, encode_pages
 from registry.testing.consensus import AlwaysLeader
+from registry.values.catalog import Check, Service
 from support.servers import LocalCluster, cluster_of
 from support.state import Replica
 

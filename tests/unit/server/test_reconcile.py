@@ -30,8 +30,9 @@ from registry.server.reconcile import (
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
-from registry.state.catalog.records import Check, get_check, get_node, get_service
+from registry.state.catalog.records import get_check, get_node, get_service
 from registry.testing.consensus import InstantBackend
+from registry.values.catalog import Check
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until
 

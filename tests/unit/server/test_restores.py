@@ -13,12 +13,12 @@ from registry.server import restores
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import NodeChecks
-from registry.state.catalog.records import Check
 from registry.state.kv import ENTRIES, KvCas, KvGet, KvSet
 from registry.state.machine import encode_command
 from registry.state.restore import StagePiece, SwitchState, restore_progress
 from registry.state.restore_v1 import StageRestore
 from registry.storage.store import Batch
+from registry.values.catalog import Check
 from support.servers import LocalServer, cluster_of, until
 from support.state import Replica
 

@@ -13,10 +13,10 @@ from registry.plugins.record import FAILURES_MAX
 from registry.server.validation import Validation, kv_writes
 from registry.state import base
 from registry.state.base import Command, Refused
-from registry.state.catalog.records import Node
 from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvReap, KvSet
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.txn import KvOperation, NodeOperation, Txn
+from registry.values.catalog import Node
 
 OPERATIONS = (
     KvOperation(verb="get", key=b"read"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from registry.state.catalog.addresses import AddressOwners, FindAddress
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Service
+from registry.values.catalog import Service
 from support.state import Replica
 
 

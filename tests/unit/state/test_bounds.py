@@ -12,7 +12,6 @@ from registry.state.base import Command
 from registry.state.bounds import NESTING_MAX
 from registry.state.catalog.commands import Register
 from registry.state.catalog.coordinates import NodeCoordinate, StoredCoordinate, UpdateCoordinates
-from registry.state.catalog.records import Node, Service
 from registry.state.changes import Cursor
 from registry.state.kv import KvCas, KvSet
 from registry.state.machine import decode_command, encode_command
@@ -20,6 +19,7 @@ from registry.state.mesh.entries import SetConfigEntry
 from registry.state.sessions import SessionCreate
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import KvOperation, NodeOperation, Txn
+from registry.values.catalog import Node, Service
 
 
 def nested(depth: int) -> dict[str, Any]:

@@ -16,16 +16,7 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks, ServiceHealth
 from registry.state.catalog.nodes import cas_node, delete_node_cas
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
-from registry.state.catalog.records import (
-    Check,
-    CheckSpec,
-    Node,
-    Service,
-    Weights,
-    get_check,
-    get_node,
-    get_service,
-)
+from registry.state.catalog.records import get_check, get_node, get_service
 from registry.state.catalog.services import (
     cas_service,
     connect_destination,
@@ -36,6 +27,7 @@ from registry.state.sessions import SessionCreate, SessionInfo
 from registry.state.topics import Topic
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader
+from registry.values.catalog import Check, CheckSpec, Node, Service, Weights
 from support.state import Replica
 
 UUID_A = "aaaaaaaa-0000-4000-8000-000000000001"

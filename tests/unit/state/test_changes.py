@@ -14,7 +14,6 @@ from registry.state import changes as module
 from registry.state import kv
 from registry.state.base import Command, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import Check
 from registry.state.changes import LAST, ChangedRow, ChangeJournal, Cursor
 from registry.state.kv import ENTRIES, KvCas, KvDelete, KvDeleteTree, KvSet
 from registry.state.machine import StateMachine
@@ -23,6 +22,7 @@ from registry.state.txn import KvOperation, Txn
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import prefix_stop
+from registry.values.catalog import Check
 from support.state import START_MS, Replica
 
 BEGIN = Cursor(0, LAST)

@@ -7,8 +7,8 @@ import pytest
 from registry.state.catalog import flapping
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.flapping import CHANGES_MIN, WINDOW_MS, FlappingCheck, FlappingChecks
-from registry.state.catalog.records import Check
 from registry.state.txn import CheckOperation, KvOperation, Txn
+from registry.values.catalog import Check
 from support.state import START_MS, Replica
 
 MINUTE = 60_000

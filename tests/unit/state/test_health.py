@@ -17,9 +17,9 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.records import Check, Service
 from registry.state.mesh.entries import SetConfigEntry
 from registry.state.topics import Topic
+from registry.values.catalog import Check, Service
 from support.state import Replica
 
 

@@ -19,7 +19,6 @@ from registry.state import dump, kv
 from registry.state import machine as machine_module
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import Check
 from registry.state.kv import (
     KvCas,
     KvDelete,
@@ -46,6 +45,7 @@ from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, prefix_stop
+from registry.values.catalog import Check
 from support.state import START_MS, Replica
 
 KEYS = st.sampled_from([b"a", b"a/b", b"a/b/c", b"b", b"\xff"])

@@ -20,7 +20,7 @@ from registry.state.catalog.orders import (
     ReportSources,
 )
 from registry.state.catalog.queries import ServiceNodes
-from registry.state.catalog.records import Service
+from registry.values.catalog import Service
 from support.state import Replica
 
 

@@ -7,27 +7,24 @@ from typing import Any
 
 import pytest
 
-from registry.config.durations import parse_duration
 from registry.state.base import Refused
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Check, Service
 from registry.state.prepared import (
     CreateQuery,
     DeleteQuery,
     ExecuteQuery,
     ExplainQuery,
-    Failover,
     GetQuery,
     ListQueries,
-    PreparedQuery,
-    ServiceQuery,
-    Template,
     UpdateQuery,
     query_error,
     render_template,
 )
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import Topic
+from registry.values.catalog import Check, Service
+from registry.values.durations import parse_duration
+from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery, Template
 from support.state import Replica
 
 UNKNOWN_ID = "11111111-2222-3333-4444-555555555555"

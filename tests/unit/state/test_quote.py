@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.state.quote import quote
+from registry.values.quote import quote
 
 
 @pytest.mark.parametrize(

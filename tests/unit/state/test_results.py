@@ -13,11 +13,10 @@ from registry.state.base import Command, Query, ReadOptions, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import NodeHealth, ServiceHealth
 from registry.state.catalog.queries import ListServices, NodeServices, ServiceNodes
-from registry.state.catalog.records import Check, Node, Service
 from registry.state.kv import KvGet, KvKeys, KvList, KvSet
 from registry.state.machine import COMMANDS, QUERIES
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
-from registry.state.prepared import CreateQuery, ExecuteQuery, PreparedQuery, RunQuery, ServiceQuery
+from registry.state.prepared import CreateQuery, ExecuteQuery, RunQuery
 from registry.state.restore import SwitchState
 from registry.state.results import decode_result, encode_result, result_type
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
@@ -30,6 +29,8 @@ from registry.state.txn import (
     TxnRead,
 )
 from registry.testing.consensus import InstantBackend
+from registry.values.catalog import Check, Node, Service
+from registry.values.prepared_query import PreparedQuery, ServiceQuery
 
 
 def round_trip(kind: type[Command] | type[Query], value: Any) -> Any:

@@ -33,7 +33,6 @@ from registry.state.catalog.orders import (
     ReportSources,
 )
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
-from registry.state.catalog.records import Check, Service
 from registry.state.changes import Cursor
 from registry.state.dump import Pair
 from registry.state.kv import (
@@ -51,19 +50,14 @@ from registry.state.locks import KvLock
 from registry.state.machine import KEEPERS, encode_command
 from registry.state.mesh.entries import SetConfigEntry
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
-from registry.state.prepared import (
-    CreateQuery,
-    ExecuteQuery,
-    ListQueries,
-    PreparedQuery,
-    ServiceQuery,
-    Template,
-)
+from registry.state.prepared import CreateQuery, ExecuteQuery, ListQueries
 from registry.state.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch
+from registry.values.catalog import Check, Service
+from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.random_commands import RandomCommands
 from support.state import Replica
 

@@ -7,7 +7,6 @@ import pytest
 from registry.state import sessions as sessions_module
 from registry.state.base import Refused
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import Check
 from registry.state.kv import (
     KvDelete,
     KvDeleteTree,
@@ -21,8 +20,6 @@ from registry.state.kv import (
 )
 from registry.state.locks import KEYS_NAMED_MAX, Held, HeldLocks, KvLock, KvUnlock
 from registry.state.sessions import (
-    ServiceCheck,
-    Session,
     SessionCreate,
     SessionDestroy,
     SessionInfo,
@@ -34,6 +31,8 @@ from registry.state.sessions import (
     session_key,
 )
 from registry.state.topics import Topic, kv_topic, table_topic
+from registry.values.catalog import Check
+from registry.values.session import ServiceCheck, Session
 from support.state import Replica
 
 SECOND = 1_000_000_000

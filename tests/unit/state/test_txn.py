@@ -6,11 +6,10 @@ import pytest
 
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import Check, Node, Service
 from registry.state.kv import TREE_KEYS_MAX, KvEntry, KvGet, KvKeys, KvSet
 from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
-from registry.state.sessions import Session, SessionCreate, SessionDestroy, SessionInfo
+from registry.state.sessions import SessionCreate, SessionDestroy, SessionInfo
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
 from registry.state.txn import (
     OPERATIONS_MAX,
@@ -27,6 +26,8 @@ from registry.state.txn import (
     TxnRead,
     is_write,
 )
+from registry.values.catalog import Check, Node, Service
+from registry.values.session import Session
 from support.state import Replica
 
 UNKNOWN = "11111111-2222-3333-4444-555555555555"

@@ -45,21 +45,14 @@ from registry.state.locks import HeldLocks, LockWaits
 from registry.state.machine import COMMANDS, QUERIES, StateMachine, encode_command
 from registry.state.mesh.entries import GatewayServices, GetConfigEntry, ListConfigEntries
 from registry.state.operator import GetAutopilot
-from registry.state.prepared import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
-    ListQueries,
-    PreparedQuery,
-    RunQuery,
-    ServiceQuery,
-)
+from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery
 from registry.state.recent import ChangedAfter, LastChanges
 from registry.state.search import KvSearch
 from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, SessionsWithTtl
 from registry.state.times import ChangeTimes
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
+from registry.values.prepared_query import PreparedQuery, ServiceQuery
 from support.random_commands import (
     KEYS,
     NODE_IDS,

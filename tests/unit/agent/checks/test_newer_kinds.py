@@ -22,8 +22,9 @@ from registry.agent.local.records import Records
 from registry.config.check_types import check_key
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import DefinitionOrigin, read_check
-from registry.config.definitions import MILLISECOND, SECOND, CheckDefinition
+from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.durations import MILLISECOND, SECOND
 
 KINDS = {kind.key: kind for kind in builtin_check_types()}
 CLOSED = "127.0.0.1:9"

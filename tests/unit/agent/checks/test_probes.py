@@ -20,8 +20,9 @@ from registry.agent.checks.scheduler import run_once
 from registry.agent.clock import LoopClock
 from registry.agent.http_clients import ClientTls, HttpClients
 from registry.agent.local.records import Records
-from registry.config.definitions import MILLISECOND, SECOND, CheckDefinition
+from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.durations import MILLISECOND, SECOND
 
 CLOSED = "127.0.0.1:9"
 

@@ -11,8 +11,9 @@ import pytest
 
 from registry.agent.checks.base import Report
 from registry.agent.checks.scheduler import CheckScheduler, Threshold, run_check, run_once
-from registry.config.definitions import SECOND, CheckDefinition
+from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.durations import SECOND
 from support.manual_clock import ManualClock
 
 PASS, WARN, FAIL = (CheckResult(each, each) for each in ("passing", "warning", "critical"))

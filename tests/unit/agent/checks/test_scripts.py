@@ -15,8 +15,9 @@ from registry.agent.checks import docker, script
 from registry.agent.checks.scheduler import run_once
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
-from registry.config.definitions import MILLISECOND, SECOND, CheckDefinition
+from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
+from registry.values.durations import MILLISECOND, SECOND
 
 LIMIT = 4096
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from registry.agent.local.state import LocalState
-from registry.config.definitions import ServiceAddress
 from registry.errors import Rejected
+from registry.values.catalog import ServiceAddress
 from support.local_agent import service, state_of, ttl
 
 

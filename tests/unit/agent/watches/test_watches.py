@@ -20,10 +20,10 @@ from registry.hooks import WatchHandler
 from registry.http.shapes.watch_data import render_watch
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import Check, Service
 from registry.state.kv import KvDelete, KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import make_facade
+from registry.values.catalog import Check, Service
 from support.local_agent import make_local, running, service
 from support.manual_clock import ManualClock
 

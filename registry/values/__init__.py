@@ -1,0 +1,6 @@
+"""Plain values that several layers share: the objects of the API, durations and quoted texts.
+
+Each value is defined here once. The package imports no other layer, so every layer may import it.
+Records are stored and sent under the names of their fields: a new field needs a default, and a
+field is never renamed.
+"""

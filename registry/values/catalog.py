@@ -1,0 +1,152 @@
+"""The objects of the catalog: nodes, services and checks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from registry.values.bounds import Unsigned
+from registry.values.quote import quote
+
+PORT_MAX = 65535
+
+PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
+
+#: The check that shows whether the node is alive in the gossip pool.
+SERF_CHECK_ID = "serfHealth"
+
+
+class Node(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """One machine. `id` is a UUID, or "" for a node without an agent."""
+
+    node: str
+    id: str = ""
+    address: str = ""
+    datacenter: str = ""
+    tagged_addresses: dict[str, str] | None = None
+    meta: dict[str, str] | None = None
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
+
+
+class ServiceAddress(msgspec.Struct, frozen=True, gc=False):
+    address: str
+    port: int = 0
+
+
+class Weights(msgspec.Struct, frozen=True, gc=False):
+    """DNS weights of an instance, by the status of its checks."""
+
+    passing: int = 1
+    warning: int = 1
+
+
+class ServicePort(msgspec.Struct, frozen=True, gc=False):
+    """A named port. Clients that do not select a name use the default port."""
+
+    name: str
+    port: int
+    default: bool = False
+
+
+def ports_error(ports: Sequence[ServicePort], port: int) -> str:
+    """The error if a service has these ports and this single `port` (0 = not set), or ""."""
+    names = set()
+    for each in ports:
+        if not each.name.strip():
+            return "Ports.Name cannot be empty"
+        if not 0 < each.port <= PORT_MAX:
+            return f"Ports.Port must be between 1 and {PORT_MAX}"
+        if each.name in names:
+            return f"Ports.Name {quote(each.name)} has to be unique"
+        names.add(each.name)
+    defaults = sum(each.default for each in ports)
+    if defaults > 1:
+        return "only one port can be marked as default"
+    if ports and not defaults:
+        return "one of the Ports must be marked as Default"
+    if port not in (0, usual_port(ports, port)):
+        return "Port and the default one of Ports must be the same"
+    return ""
+
+
+def usual_port(ports: Sequence[ServicePort], port: int) -> int:
+    """The port marked as default in `ports`, else `port`."""
+    return next((each.port for each in ports if each.default), port)
+
+
+class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """One instance of a service on a node.
+
+    None and empty values differ, because the API shows them differently. `proxy` and `connect` are
+    mesh settings in the API's spelling; they are only stored and returned. In a command, `weights`
+    None means the default; in the store it is always set.
+    """
+
+    id: str = ""
+    name: str = ""
+    node: str = ""  # set by the catalog
+    kind: str = ""
+    tags: tuple[str, ...] | None = None
+    address: str = ""
+    tagged_addresses: dict[str, ServiceAddress] | None = None
+    meta: dict[str, str] | None = None
+    port: int = 0
+    ports: tuple[ServicePort, ...] | None = None  # if set, `port` equals the default one of them
+    weights: Weights | None = None
+    enable_tag_override: bool = False
+    proxy: dict[str, Any] | None = None
+    connect: dict[str, Any] | None = None
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
+
+
+class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """The definition of a check, which the catalog only stores. Durations are in nanoseconds."""
+
+    interval_ns: int = 0
+    output_max_size: int = 0
+    timeout_ns: int = 0
+    deregister_critical_service_after_ns: int = 0
+    http: str = ""
+    tls_skip_verify: bool = False
+    header: dict[str, list[str]] | None = None
+    method: str = ""
+    body: str = ""
+    tcp: str = ""
+    script_args: tuple[str, ...] | None = None
+    docker_container_id: str = ""
+    shell: str = ""
+    grpc: str = ""
+    grpc_use_tls: bool = False
+    alias_node: str = ""
+    alias_service: str = ""
+    ttl_ns: int = 0
+    tls_server_name: str = ""
+    tcp_use_tls: bool = False
+    udp: str = ""
+    os_service: str = ""
+
+
+class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """One check of a node (`service_id` is "") or of a service instance on it.
+
+    `service_name` and `service_tags` are copied from the instance when the check is written, and
+    not updated later. The catalog accepts any text as status.
+    """
+
+    check_id: str = ""
+    name: str = ""
+    node: str = ""  # "" in a command means the node of the registration
+    status: str = ""  # "" in a command means critical
+    notes: str = ""
+    output: str = ""
+    service_id: str = ""
+    service_name: str = ""
+    service_tags: tuple[str, ...] | None = None
+    type: str = ""
+    definition: CheckSpec = CheckSpec()
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0

@@ -1,0 +1,48 @@
+"""A prepared query: a stored search for the instances of a service."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.values.bounds import Unsigned
+
+PREFIX_TEMPLATE = "name_prefix_match"
+
+
+class Template(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    type: str = ""  # "" (no template) or PREFIX_TEMPLATE
+    regexp: str = ""
+    remove_empty_tags: bool = False
+
+
+class Failover(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Datacenters to query if this one has no healthy instance."""
+
+    nearest_n: int = 0
+    datacenters: tuple[str, ...] | None = None
+
+
+class ServiceQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The conditions for instances. The API shows None and empty values differently."""
+
+    service: str = ""
+    failover: Failover = Failover()
+    only_passing: bool = False
+    ignore_check_ids: tuple[str, ...] | None = None
+    near: str = ""
+    tags: tuple[str, ...] | None = None  # all required; a tag after "!" is excluded
+    node_meta: dict[str, str] | None = None
+    service_meta: dict[str, str] | None = None
+    connect: bool = False
+
+
+class PreparedQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    id: str = ""
+    name: str = ""
+    session: str = ""  # the query is deleted when it ends
+    token: str = ""
+    template: Template = Template()
+    service: ServiceQuery = ServiceQuery()
+    dns_ttl: str = ""  # a duration, as the client wrote it
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0

@@ -1,0 +1,36 @@
+"""A session: the owner of locks on keys."""
+
+from __future__ import annotations
+
+import msgspec
+
+RELEASE, DELETE = "release", "delete"
+
+
+class ServiceCheck(msgspec.Struct, frozen=True):
+    """A reference to a service's check on which a session depends."""
+
+    id: str
+    namespace: str = ""
+
+
+class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
+    """One session. For a list, None is what the API shows as null."""
+
+    id: str
+    name: str = ""
+    node: str
+    lock_delay_ns: int = 0
+    behavior: str = RELEASE
+    ttl: str = ""  # as the client wrote it
+    ttl_ns: int = 0  # 0 = the session does not expire
+    node_checks: tuple[str, ...] | None = None
+    service_checks: tuple[ServiceCheck, ...] | None = None
+    checks: tuple[str, ...] | None = None  # the older name of node_checks
+    create_index: int = 0
+    modify_index: int = 0
+
+    def check_ids(self) -> list[str]:
+        """The ids of all checks on which the session depends, in the order of their validation."""
+        named = [*(self.checks or ()), *(self.node_checks or ())]
+        return named + [check.id for check in self.service_checks or ()]
