@@ -79,7 +79,7 @@ class SelfObject(TypedDict):
     Config: dict[str, Any]
     DebugConfig: dict[str, Any]
     Coord: dict[str, Any]
-    MemberView: MemberObject
+    Member: MemberObject
     Stats: dict[str, dict[str, str]]
     Meta: dict[str, str]
 

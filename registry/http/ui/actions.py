@@ -60,7 +60,7 @@ _TOO_OLD: Final = Refusal(409, "server … is too old for this change…")
 
 
 class OriginObject(TypedDict):
-    RegistrationSource: Literal["file", "http", "catalog"]
+    Source: Literal["file", "http", "catalog"]
     Detail: str
 
 

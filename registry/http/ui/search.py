@@ -27,7 +27,7 @@ class HitObject(TypedDict):
 
 
 class FoundObject(TypedDict):
-    SearchHits: list[HitObject]
+    Found: list[HitObject]
     More: bool
 
 
