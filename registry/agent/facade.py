@@ -6,7 +6,7 @@ executed here or forwarded to a server.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -14,10 +14,11 @@ from registry.agent.gossip.events import AgentEvent, LocalEvents
 from registry.agent.gossip.gossip_events import EventsElsewhere
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.metrics import Metrics
-from registry.server.gossip_keys import KeyOperation, PoolKeys
 from registry.server.rpc.calls import Call, DatacenterServers
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.catalog.coordinates import StoredCoordinate
+from registry.values.coordinates import Coordinate
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.members import Member
 
 if TYPE_CHECKING:
     from registry.agent.local.state import LocalState
@@ -60,29 +61,12 @@ class Backend(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class MemberView:
-    """One member of a gossip pool, as in `/v1/agent/members`. Status 1 is alive … 4 is failed."""
-
-    name: str
-    address: str
-    port: int
-    tags: Mapping[str, str]
-    status: int = 1
-    protocol_min: int = 1
-    protocol_max: int = 5
-    protocol_current: int = 2
-    delegate_min: int = 2
-    delegate_max: int = 5
-    delegate_current: int = 4
-
-
 class Membership(Protocol):
     """The gossip pools of this agent. The implementation binds the serf ports."""
 
-    def members(self, *, wan: bool = False) -> list[MemberView]: ...
-    def local_member(self) -> MemberView: ...
-    def coordinate(self) -> StoredCoordinate:
+    def members(self, *, wan: bool = False) -> list[Member]: ...
+    def local_member(self) -> Member: ...
+    def coordinate(self) -> Coordinate:
         """Return this node's network coordinate, or the origin before the first measurement."""
         ...
 

@@ -16,7 +16,7 @@ from registry.agent.autopilot import configured_autopilot
 from registry.agent.client_backend import ClientBackend
 from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.gossip_events import ORDER, PREFIX
-from registry.agent.gossip.pools import Pools, ServersView, WanView
+from registry.agent.gossip.pools import Pools
 from registry.agent.node_facts import node_meta, tagged_addresses
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
@@ -32,7 +32,7 @@ from registry.rpc.pool import Pool
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import Hello
 from registry.server.change_feed import RowView
-from registry.server.members import MemberStatus, PoolMember, server_of, servers_of
+from registry.server.members import server_of, servers_of
 from registry.server.reconcile import LocalServerFacts
 from registry.server.recovery import recover_from_file
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
@@ -42,6 +42,7 @@ from registry.state.machine import StateMachine
 from registry.storage.birth import born_at
 from registry.storage.store import Store
 from registry.values.durations import MILLISECOND, SECOND
+from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
 
@@ -72,7 +73,7 @@ class AgentRole:
     def use_pools(self, pools: Pools) -> None:
         """Start using the members of the pools, which are running now."""
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         """Handle a change of a member in the LAN pool; must not block."""
 
     def use_plugins(self, plugins: Plugins) -> None:
@@ -120,7 +121,7 @@ class ClientRole(AgentRole):
         pools.ask_server_for_keys = self.backend.ask
         self._update()
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         server = server_of(member)
         if server is None:
             return
@@ -134,7 +135,7 @@ class ClientRole(AgentRole):
         self._is_update_due = False
         if self._pools is None:
             return
-        members = ServersView(self._pools).members()
+        members = self._pools.members()
         alive = [
             server.rpc_address
             for server in servers_of(members, self._datacenter)
@@ -179,13 +180,13 @@ class ServerRole(AgentRole):
         await self.server.run()
 
     def use_pools(self, pools: Pools) -> None:
-        self.server.attach(ServersView(pools), WanView(pools))
+        self.server.attach(pools, pools.wan)
         self.server.on_fire = lambda name, payload: pools.lan.user_event(PREFIX + name, payload)
         self.server.on_keys = pools.change_keys
         self.server.on_order = lambda node: pools.lan.user_event(ORDER, node.encode())
         self.server.on_elected = lambda: pools.tell_new_leader(self._config.node_name)
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         self.server.member_changed(member)
 
     def use_plugins(self, plugins: Plugins) -> None:

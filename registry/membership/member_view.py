@@ -5,7 +5,7 @@ from __future__ import annotations
 from registry.errors import RemoteProtocolError
 from registry.membership.interfaces import NodeState, SwimNode
 from registry.membership.serf.messages import decode_tags
-from registry.membership.serf.values import Member, MemberStatus
+from registry.values.members import Member, MemberStatus
 
 #: The status of a node in the merge rules. In the member table, intents decide the status.
 _STATUSES = {

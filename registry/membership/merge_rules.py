@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from registry.membership.agent_tags import UNIQUE_IDS_SINCE, build_of, is_client, read_server
-from registry.membership.serf.values import Member, MemberStatus
+from registry.values.members import Member, MemberStatus
 
 
 class MergeRules(Protocol):

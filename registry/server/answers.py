@@ -17,9 +17,9 @@ from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PeersAnswer, peers_answer
-from registry.server.gossip_keys import PoolKeys
 from registry.server.rpc import calls
 from registry.state.dump import StateDump
+from registry.values.gossip_keys import PoolKeys
 
 if TYPE_CHECKING:
     from registry.server.server import Server

@@ -29,10 +29,11 @@ from registry.errors import NotLeader, RegistryError, StorageError
 from registry.raft.membership import ConfigChange, Promote, Remove
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.shell.reports import FollowerView
-from registry.server.members import MemberPool, MemberStatus, ServerMember, servers_of
+from registry.server.members import MemberPool, ServerMember, servers_of
 from registry.server.rpc.confirmation import is_responding
 from registry.state.operator import AutopilotSettings
 from registry.values.durations import MILLISECOND, SECOND
+from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.autopilot")
 

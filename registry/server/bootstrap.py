@@ -32,7 +32,8 @@ import msgspec
 
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer, VotingRole
-from registry.server.members import MemberPool, MemberStatus, ServerMember, servers_of
+from registry.server.members import MemberPool, ServerMember, servers_of
+from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.bootstrap")
 

@@ -24,7 +24,7 @@ import msgspec
 from registry.errors import ConnectionLost, NoPath, OutcomeUnknown, Unavailable, Unreachable
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.members import MemberStatus, PoolMember, ServerMember, server_of
+from registry.server.members import ServerMember, server_of
 from registry.server.rpc.calls import (
     Call,
     CommandCall,
@@ -34,7 +34,9 @@ from registry.server.rpc.calls import (
 )
 from registry.server.rpc.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.catalog.coordinates import NodeCoordinate, StoredCoordinate, distance
+from registry.state.catalog.coordinates import NodeCoordinate
+from registry.values.coordinates import Coordinate
+from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
 
@@ -47,11 +49,11 @@ _WAY_S = 1.0
 class WanPool(Protocol):
     """The gossip pool of the servers of all datacenters. Members are named `node.datacenter`."""
 
-    def members(self) -> Sequence[PoolMember]:
+    def members(self) -> Sequence[Member]:
         """All members, including those that failed or left recently."""
         ...
 
-    def coordinate(self, name: str) -> StoredCoordinate | None:
+    def coordinate(self, name: str) -> Coordinate | None:
         """The network coordinate of a member, or None if it is unknown."""
         ...
 
@@ -59,10 +61,10 @@ class WanPool(Protocol):
 class NoWanPool:
     """The pool of a server that knows no other datacenter."""
 
-    def members(self) -> Sequence[PoolMember]:
+    def members(self) -> Sequence[Member]:
         return ()
 
-    def coordinate(self, name: str) -> StoredCoordinate | None:
+    def coordinate(self, name: str) -> Coordinate | None:
         return None
 
 
@@ -122,7 +124,7 @@ class DatacenterClients:
             for name, servers in sorted(found.items())
         ]
         here = self._pool.coordinate(self._node)
-        return nearest_first(shown, self._own, here or StoredCoordinate())
+        return nearest_first(shown, self._own, here or Coordinate())
 
     async def relay(self, call: RelayCall) -> bytes:
         """Forward a call to a server of another datacenter and return its answer.
@@ -167,9 +169,7 @@ class DatacenterClients:
 
     def _placed(self, server: ServerMember) -> NodeCoordinate:
         node = server.name.removesuffix(f".{server.datacenter}")
-        return NodeCoordinate(
-            node=node, coord=self._pool.coordinate(server.name) or StoredCoordinate()
-        )
+        return NodeCoordinate(node=node, coord=self._pool.coordinate(server.name) or Coordinate())
 
     def _path(self, datacenter: str) -> _Path:
         if datacenter not in self._paths:
@@ -189,14 +189,14 @@ class _Path(msgspec.Struct, frozen=True):
 
 
 def nearest_first(
-    found: Iterable[DatacenterServers], own: str, here: StoredCoordinate
+    found: Iterable[DatacenterServers], own: str, here: Coordinate
 ) -> list[DatacenterServers]:
     """Sort by median round-trip time to the servers. The own datacenter is always first."""
 
     def away_s(each: DatacenterServers) -> float:
         if each.name == own:
             return -1.0
-        return median(distance(here, server.coord) for server in each.servers)
+        return median(here.distance(server.coord) for server in each.servers)
 
     return sorted(found, key=lambda each: (away_s(each), each.name))
 

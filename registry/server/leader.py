@@ -18,7 +18,7 @@ from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.autopilot import DEFAULT_SETTINGS, Autopilot, LeaderView
 from registry.server.expiry import SessionTimers
-from registry.server.members import LonePool, MemberPool, PoolMember
+from registry.server.members import LonePool, MemberPool
 from registry.server.reconcile import LocalServerFacts, Proposer, Reconciler
 from registry.server.rpc.confirmation import Confirmation
 from registry.state.base import FEATURE_LEVEL, Command, Refused
@@ -44,6 +44,7 @@ from registry.state.sessions import (
 from registry.state.topics import ALL
 from registry.tasks import task_group
 from registry.values.durations import SECOND
+from registry.values.members import Member
 from registry.values.session import Session
 
 logger = logging.getLogger("registry.server.leader")
@@ -120,7 +121,7 @@ class LeaderDuties:
         self._pool = pool
         self.reconciler.request_pass()
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
         self.reconciler.member_changed(member)
 

@@ -1,14 +1,12 @@
 """The members of the gossip pool as a server sees them: which are servers, and of what kind.
 
-These are plain values: the agent converts the members of the pool to `PoolMember`s. A member
-describes itself in its tags (`registry.membership.agent_tags`). A server with unreadable tags is
-not treated as a server (gossip.md, section 12.2).
+A member describes itself in its tags (`registry.membership.agent_tags`). A server with unreadable
+tags is not treated as a server (gossip.md, section 12.2).
 """
 
 from __future__ import annotations
 
-import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 import msgspec
@@ -17,37 +15,7 @@ from registry import COMPATIBLE_VERSION
 from registry.membership import agent_tags
 from registry.membership.agent_tags import AgentTags, ServerTags, read_server
 from registry.state.base import FEATURE_LEVEL
-
-
-class MemberStatus(enum.IntEnum):
-    """The status of a member in the pool. The numbers are those of the API.
-
-    REAPED is not a lasting status: it reports that the pool has forgotten the member.
-    """
-
-    NONE = 0
-    ALIVE = 1
-    LEAVING = 2
-    LEFT = 3
-    FAILED = 4
-    REAPED = 5
-
-    @property
-    def is_gone(self) -> bool:
-        return self in (MemberStatus.LEFT, MemberStatus.REAPED)
-
-
-class PoolMember(msgspec.Struct, frozen=True):
-    """One member. `address` is an IP address, `port` is the gossip port."""
-
-    name: str
-    address: str
-    port: int
-    status: MemberStatus = MemberStatus.ALIVE
-    tags: Mapping[str, str] = {}
-    protocol_min: int = 1
-    protocol_max: int = 5
-    protocol_current: int = 2
+from registry.values.members import Member, MemberStatus
 
 
 class ServerMember(ServerTags, frozen=True, kw_only=True):
@@ -65,7 +33,7 @@ class ServerMember(ServerTags, frozen=True, kw_only=True):
 class MemberPool(Protocol):
     """The gossip pool of this datacenter, as the leader's work needs it."""
 
-    def members(self) -> Sequence[PoolMember]:
+    def members(self) -> Sequence[Member]:
         """All members, including this server and those that failed or left recently."""
         ...
 
@@ -77,17 +45,17 @@ class MemberPool(Protocol):
 class LonePool:
     """A pool with this server as its only member."""
 
-    def __init__(self, member: PoolMember) -> None:
+    def __init__(self, member: Member) -> None:
         self._member = member
 
-    def members(self) -> Sequence[PoolMember]:
+    def members(self) -> Sequence[Member]:
         return (self._member,)
 
     async def force_leave(self, name: str) -> None:
         """Does nothing: the only member is this server, which cannot have failed."""
 
 
-def server_of(member: PoolMember) -> ServerMember | None:
+def server_of(member: Member) -> ServerMember | None:
     """The server that `member` is, or None if it is a client or its tags are unreadable."""
     tags = read_server(member.tags)
     if tags is None:
@@ -100,11 +68,11 @@ def server_of(member: PoolMember) -> ServerMember | None:
     )
 
 
-def is_client(member: PoolMember) -> bool:
+def is_client(member: Member) -> bool:
     return agent_tags.is_client(member.tags)
 
 
-def servers_of(members: Iterable[PoolMember], datacenter: str) -> list[ServerMember]:
+def servers_of(members: Iterable[Member], datacenter: str) -> list[ServerMember]:
     """The servers of a datacenter, whatever their status, without those in network segments."""
     found = (server_of(member) for member in members)
     return [s for s in found if s is not None and s.datacenter == datacenter and not s.segment]
@@ -112,7 +80,7 @@ def servers_of(members: Iterable[PoolMember], datacenter: str) -> list[ServerMem
 
 def lone_server(
     *, name: str, node_id: str, address: str, port: int, rpc_port: int, datacenter: str
-) -> PoolMember:
+) -> Member:
     """A live server as the gossip pool would show it."""
     tags = AgentTags(
         node_id=node_id,
@@ -122,7 +90,7 @@ def lone_server(
         rpc_port=rpc_port,
         feature_level=FEATURE_LEVEL,
     )
-    return PoolMember(name=name, address=address, port=port, tags=tags.to_tags())
+    return Member(name=name, address=address, port=port, tags=tags.to_tags())
 
 
 def host_port(host: str, port: int) -> str:

@@ -29,7 +29,8 @@ from registry.errors import RegistryError, StorageError, Unavailable
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, LogPosition
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PAUSES_S, Attempts, PeersAnswer
-from registry.server.members import MemberStatus, ServerMember
+from registry.server.members import ServerMember
+from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.readmission")
 

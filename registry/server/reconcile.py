@@ -40,8 +40,6 @@ from registry.raft.membership import (
 from registry.raft.messages import Configuration
 from registry.server.members import (
     MemberPool,
-    MemberStatus,
-    PoolMember,
     ServerMember,
     is_client,
     lone_server,
@@ -56,6 +54,7 @@ from registry.state.catalog.records import fold, get_check, get_node, get_servic
 from registry.state.machine import StateMachine
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
+from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server.reconcile")
 
@@ -96,7 +95,7 @@ class LocalServerFacts:
     tagged_addresses: Mapping[str, str] = field(default_factory=dict)
     node_meta: Mapping[str, str] = field(default_factory=dict)
 
-    def as_member(self) -> PoolMember:
+    def as_member(self) -> Member:
         """This server as a member of a gossip pool."""
         return lone_server(
             name=self.node_name,
@@ -128,7 +127,7 @@ class Peers(Protocol):
 # Rules
 
 
-def catalog_command(member: PoolMember, reader: Reader, facts: LocalServerFacts) -> Command | None:
+def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> Command | None:
     """The next catalog change that `member` needs, or None if the catalog is up to date."""
     server = server_of(member)
     if server is None and not is_client(member):
@@ -148,7 +147,7 @@ def catalog_command(member: PoolMember, reader: Reader, facts: LocalServerFacts)
     return None
 
 
-def _has_other_id(node: Node, member: PoolMember) -> bool:
+def _has_other_id(node: Node, member: Member) -> bool:
     """Return whether a machine lost its disk and came back with the same name and a new id.
 
     The pool has only one member per name, so the node in the catalog no longer exists.
@@ -161,7 +160,7 @@ def _is_self(name: str, facts: LocalServerFacts) -> bool:
 
 
 def _alive(
-    member: PoolMember,
+    member: Member,
     server: ServerMember | None,
     node: Node | None,
     reader: Reader,
@@ -184,7 +183,7 @@ def _alive(
     return None if node is not None and _is_registered(wanted, node, reader) else wanted
 
 
-def _failed(member: PoolMember, node: Node | None, reader: Reader) -> Register | None:
+def _failed(member: Member, node: Node | None, reader: Reader) -> Register | None:
     if node is None:
         return None
     check = get_check(reader, node.node, SERF_CHECK_ID)
@@ -201,7 +200,7 @@ def _serf_check(status: str, output: str) -> Check:
     return Check(check_id=SERF_CHECK_ID, name=SERF_CHECK_NAME, status=status, output=output)
 
 
-def _server_service(member: PoolMember, server: ServerMember) -> Service:
+def _server_service(member: Member, server: ServerMember) -> Service:
     return Service(
         id=SERVER_SERVICE,
         name=SERVER_SERVICE,
@@ -231,8 +230,8 @@ def _is_registered(wanted: Register, node: Node, reader: Reader) -> bool:
 
 
 def raft_change(
-    member: PoolMember,
-    members: Sequence[PoolMember],
+    member: Member,
+    members: Sequence[Member],
     configuration: Configuration,
     facts: LocalServerFacts,
 ) -> ConfigChange | None:
@@ -249,7 +248,7 @@ def raft_change(
 
 def _joining(
     server: ServerMember,
-    members: Sequence[PoolMember],
+    members: Sequence[Member],
     configuration: Configuration,
     facts: LocalServerFacts,
 ) -> AddLearner | ChangeAddress | None:
@@ -278,9 +277,7 @@ def _joining(
     return AddLearner(id=server.id, address=address, based_on=based_on)
 
 
-def _has_rival(
-    server: ServerMember, members: Sequence[PoolMember], facts: LocalServerFacts
-) -> bool:
+def _has_rival(server: ServerMember, members: Sequence[Member], facts: LocalServerFacts) -> bool:
     """Return whether another live server has the same id.
 
     This server always owns its id, even if gossip does not show it as alive yet.
@@ -295,7 +292,7 @@ def _has_rival(
 
 
 def _other_bootstrap(
-    server: ServerMember, members: Sequence[PoolMember], facts: LocalServerFacts
+    server: ServerMember, members: Sequence[Member], facts: LocalServerFacts
 ) -> str:
     """The name of another server started with -bootstrap, or "". Only one is allowed (R-56)."""
     rivals = (
@@ -308,7 +305,7 @@ def _other_bootstrap(
 
 def _leaving(
     server: ServerMember,
-    members: Sequence[PoolMember],
+    members: Sequence[Member],
     configuration: Configuration,
     facts: LocalServerFacts,
 ) -> Remove | None:
@@ -323,7 +320,7 @@ def _leaving(
     return Remove(id=server.id, based_on=configuration.index)
 
 
-def strays(reader: Reader, members: Sequence[PoolMember]) -> list[Node]:
+def strays(reader: Reader, members: Sequence[Member]) -> list[Node]:
     """The catalog nodes with a gossip check that are not in the pool (any more), by name."""
     known = {fold(member.name) for member in members}
     _, nodes = ListNodes().run(reader)
@@ -334,7 +331,7 @@ def strays(reader: Reader, members: Sequence[PoolMember]) -> list[Node]:
     ]
 
 
-def stray_member(node: Node, facts: LocalServerFacts) -> PoolMember:
+def stray_member(node: Node, facts: LocalServerFacts) -> Member:
     """The member that a stray node once was, so that it is removed from the catalog like one.
 
     It is described as a client even if it was a server, so the Raft configuration stays as it is:
@@ -342,7 +339,7 @@ def stray_member(node: Node, facts: LocalServerFacts) -> PoolMember:
     and protects the quorum (R-63).
     """
     tags = {"dc": facts.datacenter, "role": CLIENT_ROLE, "id": node.id}
-    return PoolMember(node.node, node.address, 0, MemberStatus.REAPED, tags)
+    return Member(node.node, node.address, 0, tags, MemberStatus.REAPED)
 
 
 # Performing the changes
@@ -380,7 +377,7 @@ class Reconciler:
         self._interval_s = interval_s
         self._retry_s = retry_s
         self._monotonic = monotonic
-        self._events: dict[str, PoolMember] = {}  # by name: the latest event of each member
+        self._events: dict[str, Member] = {}  # by name: the latest event of each member
         self._is_pass_due = False
         self._wake = asyncio.Event()
         self._is_running = False
@@ -388,7 +385,7 @@ class Reconciler:
         #: The number of events that did not fit into the queue.
         self.dropped = 0
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         """Queue a member event. Never waits. Does nothing while this server does not lead."""
         if not self._is_running:
             return
@@ -467,7 +464,7 @@ class Reconciler:
         results = [await self.handle(stray_member(node, self._facts)) for node in gone]
         return all(results)
 
-    async def handle(self, member: PoolMember) -> bool:
+    async def handle(self, member: Member) -> bool:
         """Make the changes that `member` needs. Returns False if they must be tried again."""
         try:
             if not await self._change_raft(member):
@@ -483,7 +480,7 @@ class Reconciler:
             return False
         return True
 
-    async def _change_raft(self, member: PoolMember) -> bool:
+    async def _change_raft(self, member: Member) -> bool:
         """Returns False if a gossip claim about a server was not accepted, or not yet."""
         server = server_of(member)
         if server is None or not self._may_concern_raft(server):
@@ -511,7 +508,7 @@ class Reconciler:
         change = AddLearner(id=server.id, address=server.rpc_address, based_on=configuration.index)
         return server.status is MemberStatus.ALIVE and not self._objection(change)
 
-    async def _write(self, member: PoolMember, command: Command) -> bool:
+    async def _write(self, member: Member, command: Command) -> bool:
         """Propose the command. Returns False if it was refused."""
         result = await self._proposer.propose(command)
         if isinstance(result, Refused):

@@ -29,17 +29,10 @@ from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.bootstrap import Bootstrap
 from registry.server.change_feed import ChangeFeed, RowView
 from registry.server.datacenters import DatacenterClients, WanPool
-from registry.server.gossip_keys import PoolKeys
 from registry.server.large_nodes import SPLIT_COMMANDS, propose_in_groups
 from registry.server.leader import SESSION_COMMANDS, LeaderDuties
 from registry.server.levels import require_level
-from registry.server.members import (
-    MemberPool,
-    PoolMember,
-    ServerMember,
-    host_port,
-    servers_of,
-)
+from registry.server.members import MemberPool, ServerMember, host_port, servers_of
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
 from registry.server.reconcile import LocalServerFacts
@@ -64,6 +57,8 @@ from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
 from registry.tasks import task_group
+from registry.values.gossip_keys import PoolKeys
+from registry.values.members import Member
 
 logger = logging.getLogger("registry.server")
 
@@ -208,7 +203,7 @@ class Server:
         if wan is not None:
             self.datacenters.attach(wan)
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
         if self.network is not None:
             self.network.member_changed(member)

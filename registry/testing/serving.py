@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from registry.agent.facade import AgentFacade, Backend, MemberView
+from registry.agent.facade import AgentFacade, Backend
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
@@ -14,9 +14,10 @@ from registry.http.limits import Deadlines
 from registry.http.listening import HttpAddress
 from registry.http.pipeline import RequestPipeline
 from registry.http.server import HttpServer
-from registry.server.gossip_keys import KeyOperation, PoolKeys
-from registry.state.catalog.coordinates import StoredCoordinate
 from registry.testing.consensus import InstantBackend
+from registry.values.coordinates import Coordinate
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.members import Member
 
 NODE_ID = "11111111-2222-3333-4444-555555555555"
 
@@ -25,18 +26,16 @@ class OneMember:
     """A gossip pool with only this node."""
 
     def __init__(self, name: str = "node1") -> None:
-        self._member = MemberView(
-            name=name, address="127.0.0.1", port=8301, tags={"role": "consul"}
-        )
+        self._member = Member(name=name, address="127.0.0.1", port=8301, tags={"role": "consul"})
 
-    def members(self, *, wan: bool = False) -> list[MemberView]:
+    def members(self, *, wan: bool = False) -> list[Member]:
         return [self._member]
 
-    def local_member(self) -> MemberView:
+    def local_member(self) -> Member:
         return self._member
 
-    def coordinate(self) -> StoredCoordinate:
-        return StoredCoordinate()
+    def coordinate(self) -> Coordinate:
+        return Coordinate()
 
     def statistics(self, *, wan: bool = False) -> dict[str, str]:
         return {} if wan else {"members": "1"}

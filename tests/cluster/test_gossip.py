@@ -33,7 +33,6 @@ from registry.membership.serf.filters import NodeFilter
 from registry.membership.serf.values import (
     MemberEvent,
     MemberEventKind,
-    MemberStatus,
     QueryEvent,
     SerfEvent,
     UserEvent,
@@ -45,6 +44,8 @@ from registry.membership.swim.packets import PLAIN_REFUSED, Envelope
 from registry.membership.swim.stream_reading import read_stream
 from registry.membership.swim.wire import ErrorReply, MessageType, PushPull, encode_push_pull
 from registry.state.regexp import compile_pattern
+from registry.values.gossip_keys import KeyOperation
+from registry.values.members import MemberStatus
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
@@ -273,30 +274,30 @@ async def test_an_encrypted_pool_changes_its_key(tmp_path: Path) -> None:
     ):
         await beta.pool.join([alpha.where])
         await alpha.until_sees("beta", MemberStatus.ALIVE)
-        for change in (alpha.pool.keys.install, beta.pool.keys.use):
-            assert (await change(OTHER_KEY)).is_complete
-        assert (await alpha.pool.keys.remove(KEY)).is_complete
+        assert (await alpha.pool.change_keys(KeyOperation.INSTALL, OTHER_KEY)).is_complete
+        assert (await beta.pool.change_keys(KeyOperation.USE, OTHER_KEY)).is_complete
+        assert (await alpha.pool.change_keys(KeyOperation.REMOVE, KEY)).is_complete
         for path in rings.values():
             assert json.loads(path.read_text()) == [b64encode(OTHER_KEY).decode()]
-        refused = await alpha.pool.keys.remove(OTHER_KEY)
+        refused = await alpha.pool.change_keys(KeyOperation.REMOVE, OTHER_KEY)
         assert (refused.answers, refused.errors) == (2, 2)
 
         # If the keyring file cannot be written, the change fails, though the key is already used.
         rings["beta"].with_name("beta.new").mkdir()
-        failed = await alpha.pool.keys.install(KEY)
+        failed = await alpha.pool.change_keys(KeyOperation.INSTALL, KEY)
         assert list(failed.messages) == ["beta"]
         assert "could not be written" in failed.messages["beta"]
 
     # The keyring file takes precedence over the configuration.
     async with member("alpha", keys=(KEY,), keyring_file=rings["alpha"]) as alpha:
-        listed = await alpha.pool.keys.list()
+        listed = await alpha.pool.change_keys(KeyOperation.LIST)
         assert listed.primary_keys == {b64encode(OTHER_KEY).decode(): 1}
 
 
 async def test_keys_of_a_pool_without_encryption() -> None:
     async with member("alpha") as alpha:
         assert not alpha.pool.is_encrypted
-        listed = await alpha.pool.keys.list()
+        listed = await alpha.pool.change_keys(KeyOperation.LIST)
         assert listed.messages == {"alpha": "No keyring to modify (encryption not enabled)"}
 
 

@@ -26,7 +26,6 @@ from registry.membership import profiles
 from registry.membership.serf.filters import Filter, NodeFilter, TagFilter
 from registry.membership.serf.values import (
     MemberEvent,
-    MemberStatus,
     QueryAnswer,
     QueryEvent,
     SerfEvent,
@@ -35,6 +34,8 @@ from registry.membership.serf.values import (
 from registry.membership.settings import PoolSettings
 from registry.membership.shell import GossipPool
 from registry.state.regexp import compile_pattern
+from registry.values.gossip_keys import KeyOperation
+from registry.values.members import MemberStatus
 
 SERF = shutil.which("serf")
 
@@ -389,10 +390,10 @@ async def test_both_implementations_can_rotate_keys(tmp_path: Path) -> None:
         assert await gamma.pool.join([alpha.where]) == 1
         await eventually(alpha.sees("gamma", "alive"), "alpha sees gamma")
 
-        for change in (gamma.pool.keys.install, gamma.pool.keys.use):
-            assert (await change(NEW_KEY)).is_complete
-        assert (await gamma.pool.keys.remove(KEY)).is_complete
-        listed = await gamma.pool.keys.list()
+        assert (await gamma.pool.change_keys(KeyOperation.INSTALL, NEW_KEY)).is_complete
+        assert (await gamma.pool.change_keys(KeyOperation.USE, NEW_KEY)).is_complete
+        assert (await gamma.pool.change_keys(KeyOperation.REMOVE, KEY)).is_complete
+        listed = await gamma.pool.change_keys(KeyOperation.LIST)
         new = b64encode(NEW_KEY).decode()
         assert listed.is_complete
         assert (listed.keys, listed.primary_keys) == ({new: 2}, {new: 2})
@@ -401,8 +402,8 @@ async def test_both_implementations_can_rotate_keys(tmp_path: Path) -> None:
         old = b64encode(KEY).decode()
         for option in (f"-install={old}", f"-use={old}", f"-remove={new}"):
             assert "success" in (await alpha.run("keys", option)).lower()
-        assert (await gamma.pool.keys.list()).keys == {old: 2}
-        refused = await gamma.pool.keys.remove(KEY)
+        assert (await gamma.pool.change_keys(KeyOperation.LIST)).keys == {old: 2}
+        refused = await gamma.pool.change_keys(KeyOperation.REMOVE, KEY)
         assert refused.errors == 2
         assert "primary key" in refused.messages["alpha"]
 

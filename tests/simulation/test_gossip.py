@@ -13,8 +13,9 @@ from registry.membership.merge_rules import LanRules
 from registry.membership.profiles import CONSUL_LAN, SERF_LOCAL, Profile
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.query_handling import NewQuery
-from registry.membership.serf.values import MemberStatus, QueryAnswer, QueryClosed, UserEvent
+from registry.membership.serf.values import QueryAnswer, QueryClosed, UserEvent
 from registry.state.regexp import compile_pattern
+from registry.values.members import MemberStatus
 from support.gossip_network import GossipNetwork
 
 SEEDS = range(5)

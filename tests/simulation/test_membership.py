@@ -16,8 +16,8 @@ import msgspec
 import pytest
 
 from registry.membership.interfaces import NodeState
-from registry.membership.serf.values import MemberStatus
 from registry.membership.swim.config import SwimConfig
+from registry.values.members import MemberStatus
 from support.swim import SimulatedNode, SwimPool
 
 LONG = bool(os.environ.get("REGISTRY_MEMBERSHIP_LONG"))

@@ -21,9 +21,10 @@ from registry.membership.serf.context import SerfContext
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.filters import PatternCompiler
 from registry.membership.serf.member_table import MemberTable
-from registry.membership.serf.values import Deliver, Left, MemberStatus, SerfEvent
+from registry.membership.serf.values import Deliver, Left, SerfEvent
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
+from registry.values.members import MemberStatus
 
 _DELAY_MS = (0.2, 3.0)
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from registry.server.members import MemberStatus, PoolMember, lone_server
+from registry.server.members import lone_server
+from registry.values.members import Member, MemberStatus
 
 DATACENTER = "dc1"
 
@@ -25,7 +26,7 @@ def server_member(
     port: int = 8300,
     tags: Mapping[str, str] = NO_TAGS,
     **more: str,
-) -> PoolMember:
+) -> Member:
     """Return a server as gossip shows it. `tags` and `more` override its default tags."""
     usual = lone_server(
         name=name,
@@ -35,7 +36,7 @@ def server_member(
         rpc_port=port,
         datacenter=DATACENTER,
     )
-    return PoolMember(name, address, 8301, status, {**usual.tags, **tags, **more})
+    return Member(name, address, 8301, {**usual.tags, **tags, **more}, status)
 
 
 def client_member(
@@ -45,24 +46,24 @@ def client_member(
     address: str = "10.0.0.9",
     tags: Mapping[str, str] = NO_TAGS,
     **more: str,
-) -> PoolMember:
+) -> Member:
     """Return a client agent as gossip shows it."""
     usual = {"build": "1.8.4:", "dc": DATACENTER, "id": server_id(name), "role": "node"}
-    return PoolMember(name, address, 8301, status, {**usual, **tags, **more})
+    return Member(name, address, 8301, {**usual, **tags, **more}, status)
 
 
 class FakePool:
     """Implements `registry.server.members.MemberPool`."""
 
-    def __init__(self, *members: PoolMember) -> None:
+    def __init__(self, *members: Member) -> None:
         self.by_name = {member.name: member for member in members}
         #: Names passed to `force_leave`.
         self.forced: list[str] = []
 
-    def members(self) -> list[PoolMember]:
+    def members(self) -> list[Member]:
         return list(self.by_name.values())
 
-    def put(self, member: PoolMember) -> PoolMember:
+    def put(self, member: Member) -> Member:
         self.by_name[member.name] = member
         return member
 

@@ -16,7 +16,7 @@ import msgspec
 
 from registry.state.base import FEATURE_LEVEL, Command
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.coordinates import NodeCoordinate, StoredCoordinate, UpdateCoordinates
+from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
@@ -53,6 +53,7 @@ from registry.state.txn import (
     TxnOperation,
 )
 from registry.values.catalog import Check, Node, Service
+from registry.values.coordinates import Coordinate
 from registry.values.prepared_query import PREFIX_TEMPLATE, PreparedQuery, ServiceQuery, Template
 
 NODE_IDS: Final = (
@@ -255,7 +256,7 @@ class RandomCommands:
         return DeleteConfigEntry(kind=kind, name=name, must_fit=self._one(False, True))
 
     def move_nodes(self) -> Command:
-        point = StoredCoordinate(vec=(self._chance.random(),) + (0.0,) * 7)
+        point = Coordinate(vec=(self._chance.random(),) + (0.0,) * 7)
         return UpdateCoordinates(updates=(NodeCoordinate(node=self._one(*NODES), coord=point),))
 
     def set_autopilot(self) -> Command:

@@ -30,7 +30,6 @@ from registry.membership.serf.query_handling import NewQuery
 from registry.membership.serf.values import (
     Deliver,
     Left,
-    Member,
     MemberEvent,
     NameLost,
     PersistKeyring,
@@ -41,6 +40,7 @@ from registry.membership.serf.values import (
     UserEvent,
 )
 from registry.membership.swim.crypto import Keyring
+from registry.values.members import Member
 
 GOSSIP_INTERVAL_MS = 200
 PACKET_BYTES, MESSAGE_OVERHEAD = 1400, 3

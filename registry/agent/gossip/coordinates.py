@@ -14,12 +14,8 @@ from collections.abc import Callable
 from registry.agent.facade import Backend
 from registry.errors import RegistryError
 from registry.state.base import ReadOptions
-from registry.state.catalog.coordinates import (
-    GetCoordinates,
-    NodeCoordinate,
-    StoredCoordinate,
-    UpdateCoordinates,
-)
+from registry.state.catalog.coordinates import GetCoordinates, NodeCoordinate, UpdateCoordinates
+from registry.values.coordinates import Coordinate
 
 logger = logging.getLogger("registry.agent")
 
@@ -43,7 +39,7 @@ class CoordinateSync:
         *,
         node: str,
         datacenter: str,
-        own: Callable[[], StoredCoordinate],
+        own: Callable[[], Coordinate],
         interval_s: float,
         rate: float,
         cluster_size: Callable[[], int],
@@ -83,6 +79,6 @@ class CoordinateSync:
         await self._backend.write(UpdateCoordinates(updates=(update,)))
         return await self._known() == own
 
-    async def _known(self) -> StoredCoordinate | None:
+    async def _known(self) -> Coordinate | None:
         found = await self._backend.read(GetCoordinates(node=self._node), self._options)
         return next((each.coord for each in found.value if not each.segment), None)

@@ -9,25 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import msgspec
 
-from registry.agent.facade import MemberView
 from registry.agent.gossip.gossip_events import NEW_LEADER
 from registry.errors import NotFound, RegistryError, Unavailable
 from registry.membership.agent_tags import read_server
-from registry.membership.serf.coordinate import Coordinate as GossipCoordinate
-from registry.membership.serf.values import Member as GossipMember
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
-from registry.membership.serf.values import MemberStatus as GossipStatus
 from registry.membership.settings import PoolSettings
 from registry.membership.shell import GossipPool
-from registry.server.gossip_keys import KeyOperation, PoolKeys
-from registry.server.members import MemberStatus, PoolMember, host_port
+from registry.server.members import host_port
 from registry.server.rpc.calls import KeysCall
-from registry.state.catalog.coordinates import StoredCoordinate
+from registry.values.coordinates import Coordinate
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
 
@@ -49,7 +46,7 @@ class Pools:
         wan: PoolSettings | None,
         *,
         datacenter: str,
-        on_member: Callable[[PoolMember], None],
+        on_member: Callable[[Member], None],
         on_event: Callable[[str, bytes], None],
     ) -> None:
         self._datacenter = datacenter
@@ -100,19 +97,15 @@ class Pools:
     async def _follow(self) -> None:
         with self.lan.listen() as events:
             for member in self.lan.members():
-                self._on_member(pool_member(member))
+                self._on_member(member)
             async for event in events:
                 if isinstance(event, MemberEvent):
-                    self._member_changed(event)
+                    member = event.member
+                    if event.kind is MemberEventKind.REAP:
+                        member = msgspec.structs.replace(member, status=MemberStatus.REAPED)
+                    self._on_member(member)
                 elif isinstance(event, UserEvent):
                     self._on_event(event.name, event.payload)
-
-    def _member_changed(self, event: MemberEvent) -> None:
-        member = event.member
-        changed = pool_member(member)
-        if event.kind is MemberEventKind.REAP:
-            changed = msgspec.structs.replace(changed, status=MemberStatus.REAPED)
-        self._on_member(changed)
 
     async def _flood(self, wan: GossipPool) -> None:
         """Add servers of the LAN pool to the WAN pool, after changes and at intervals."""
@@ -126,8 +119,8 @@ class Pools:
                             if isinstance(event, MemberEvent):
                                 await self._join_missing(wan, event.member)
 
-    async def _join_missing(self, wan: GossipPool, member: GossipMember) -> None:
-        server = read_server(member.tags) if member.status is GossipStatus.ALIVE else None
+    async def _join_missing(self, wan: GossipPool, member: Member) -> None:
+        server = read_server(member.tags) if member.status is MemberStatus.ALIVE else None
         if server is None or not server.wan_join_port:
             return
         name = f"{member.name}.{self._datacenter}"
@@ -140,16 +133,16 @@ class Pools:
 
     # Membership
 
-    def local_member(self) -> MemberView:
-        return _shown(self.lan.local_member())
+    def local_member(self) -> Member:
+        return self.lan.local_member()
 
-    def coordinate(self) -> StoredCoordinate:
+    def coordinate(self) -> Coordinate:
         """Return this node's coordinate in the LAN, or the origin before the first measurement."""
-        return _stored(self.lan.coordinate())
+        return self.lan.coordinate() or Coordinate()
 
-    def members(self, *, wan: bool = False) -> list[MemberView]:
+    def members(self, *, wan: bool = False) -> list[Member]:
         pool = self.wan if wan else self.lan
-        return [] if pool is None else [_shown(member) for member in pool.members()]
+        return [] if pool is None else pool.members()
 
     def statistics(self, *, wan: bool = False) -> dict[str, str]:
         """Return statistics of a pool; empty if this agent is not in it."""
@@ -189,107 +182,14 @@ class Pools:
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Like `keys`, but only in the pools that this agent is in."""
         return [
-            await _change_keys(pool, call, wan=wan)
-            for wan, pool in ((True, self.wan), (False, self.lan))
+            await pool.change_keys(call.operation, call.key, call.relay_factor)
+            for pool in (self.wan, self.lan)
             if pool is not None and pool.is_encrypted
         ]
 
 
-class ServersView:
-    """The LAN pool in the form that servers use: `registry.server.members.MemberPool`."""
-
-    def __init__(self, pools: Pools) -> None:
-        self._pools = pools
-
-    def members(self) -> Sequence[PoolMember]:
-        return [pool_member(member) for member in self._pools.lan.members()]
-
-    async def force_leave(self, name: str) -> None:
-        await self._pools.force_leave(name)
-
-
-def _stored(found: GossipCoordinate | None) -> StoredCoordinate:
-    """Convert a coordinate to the form of the catalog."""
-    if found is None:
-        return StoredCoordinate()
-    return StoredCoordinate(
-        vec=found.vec, error=found.error, adjustment=found.adjustment, height=found.height
-    )
-
-
-class WanView:
-    """The WAN pool in the form that servers use: `registry.server.datacenters.WanPool`.
-
-    Empty if there is no WAN pool.
-    """
-
-    def __init__(self, pools: Pools) -> None:
-        self._pools = pools
-
-    def members(self) -> Sequence[PoolMember]:
-        wan = self._pools.wan
-        return [] if wan is None else [pool_member(member) for member in wan.members()]
-
-    def coordinate(self, name: str) -> StoredCoordinate | None:
-        found = None if self._pools.wan is None else self._pools.wan.coordinate(name)
-        return None if found is None else _stored(found)
-
-
-async def _change_keys(pool: GossipPool, call: KeysCall, *, wan: bool) -> PoolKeys:
-    key, relay_factor = call.key, call.relay_factor
-    match call.operation:
-        case KeyOperation.LIST:
-            result = await pool.keys.list(relay_factor=relay_factor)
-        case KeyOperation.INSTALL:
-            result = await pool.keys.install(key, relay_factor=relay_factor)
-        case KeyOperation.USE:
-            result = await pool.keys.use(key, relay_factor=relay_factor)
-        case KeyOperation.REMOVE:
-            result = await pool.keys.remove(key, relay_factor=relay_factor)
-    return PoolKeys(
-        wan=wan,
-        nodes=result.nodes,
-        answers=result.answers,
-        errors=result.errors,
-        messages=result.messages,
-        keys=result.keys,
-        primary_keys=result.primary_keys,
-    )
-
-
 def _has_others(pool: GossipPool) -> bool:
     return any(
-        member.status is GossipStatus.ALIVE and member.name != pool.local_member().name
+        member.status is MemberStatus.ALIVE and member.name != pool.local_member().name
         for member in pool.members()
-    )
-
-
-def pool_member(member: GossipMember) -> PoolMember:
-    """Convert a member to the form that servers use."""
-    return PoolMember(
-        name=member.name,
-        address=member.address,
-        port=member.port,
-        status=MemberStatus(int(member.status)),
-        tags=member.tags,
-        protocol_min=member.protocol_min,
-        protocol_max=member.protocol_max,
-        protocol_current=member.protocol_current,
-    )
-
-
-def _shown(member: GossipMember) -> MemberView:
-    """Convert a member to the form of the API."""
-    return MemberView(
-        name=member.name,
-        address=member.address,
-        port=member.port,
-        tags=member.tags,
-        status=int(member.status),
-        protocol_min=member.protocol_min,
-        protocol_max=member.protocol_max,
-        protocol_current=member.protocol_current,
-        delegate_min=member.delegate_min,
-        delegate_max=member.delegate_max,
-        delegate_current=member.delegate_current,
     )

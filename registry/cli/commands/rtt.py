@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any
 
 from registry.cli.command import CommandError, CommandSpec, Invocation, UsageError, say
@@ -70,13 +69,14 @@ def _known(coordinate: dict[str, Any] | None, name: str) -> dict[str, Any]:
 
 
 def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
-    """The round-trip time in seconds. Source: Dabek et al., "Vivaldi" (2004), and Serf.
+    """The round-trip time in seconds between two coordinates of the API."""
+    from registry.values.coordinates import Coordinate  # late: only this command needs msgspec
 
-    Serf's adjustments are added unless they make the time negative.
-    """
-    plain = math.dist(first["Vec"], second["Vec"]) + first["Height"] + second["Height"]
-    adjusted = plain + first["Adjustment"] + second["Adjustment"]
-    return float(adjusted if adjusted > 0 else plain)
+    one, other = (
+        Coordinate(tuple(shown["Vec"]), adjustment=shown["Adjustment"], height=shown["Height"])
+        for shown in (first, second)
+    )
+    return one.distance(other)
 
 
 COMMANDS = {

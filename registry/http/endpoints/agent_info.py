@@ -14,8 +14,10 @@ import threading
 from collections.abc import AsyncIterator
 from typing import Any, TypedDict
 
+import msgspec
+
 from registry import COMPATIBLE_VERSION
-from registry.agent.facade import AgentFacade, MemberView
+from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render
 from registry.config.log_levels import level_of
@@ -45,6 +47,7 @@ from registry.http.options import FILTER, argument, json_body, shows
 from registry.http.reads import apply_filter
 from registry.http.shapes.debug_config import debug_config, shown_config
 from registry.plugins.shown_settings import shown_unread
+from registry.values.members import Member
 from registry.values.quote import listed
 
 routes = Routes()
@@ -61,18 +64,11 @@ _NO_DATE = "0001-01-01T00:00:00Z"
 _NEXT_REASON = re.compile("; (?=Failed to )")
 
 
-class MemberObject(TypedDict):
-    Name: str
-    Addr: str
-    Port: int
-    Tags: dict[str, str]
-    Status: int
-    ProtocolMin: int
-    ProtocolMax: int
-    ProtocolCur: int
-    DelegateMin: int
-    DelegateMax: int
-    DelegateCur: int
+#: A `Member` in an answer: it has every field, and the status is a plain number.
+MemberObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed
+    "MemberObject",
+    {field.encode_name: field.type for field in msgspec.structs.fields(Member)} | {"Status": int},
+)
 
 
 class SelfObject(TypedDict):
@@ -159,7 +155,7 @@ async def self_(request: ApiRequest) -> ApiResponse:
             },
             "DebugConfig": {**debug_config(agent.config), "Plugins": _shown_plugins(agent)},
             "Coord": _coordinate(agent),
-            "Member": _member(agent.membership.local_member()),
+            "Member": agent.membership.local_member(),
             "Stats": statistics(agent),
             "Meta": {"consul-network-segment": "", **agent.config.node_meta},
         }
@@ -237,22 +233,6 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
     }
 
 
-def _member(member: MemberView) -> dict[str, Any]:
-    return {
-        "Name": member.name,
-        "Addr": member.address,
-        "Port": member.port,
-        "Tags": dict(member.tags),
-        "Status": member.status,
-        "ProtocolMin": member.protocol_min,
-        "ProtocolMax": member.protocol_max,
-        "ProtocolCur": member.protocol_current,
-        "DelegateMin": member.delegate_min,
-        "DelegateMax": member.delegate_max,
-        "DelegateCur": member.delegate_current,
-    }
-
-
 @routes.get(
     "/v1/agent/members",
     Operation(
@@ -283,7 +263,7 @@ async def members(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, "Cannot provide a segment with wan=true")
     if segment not in ("", "_all"):
         raise HttpError(500, NO_SEGMENTS)
-    shown = [_member(one) for one in request.agent.membership.members(wan=wan)]
+    shown = request.agent.membership.members(wan=wan)
     if expression := request.query.get("filter"):
         await prepare_parser()
         shown = apply_filter(compile_filter(expression, MemberObject), shown)

@@ -33,13 +33,12 @@ from registry.http.shapes.body_readers import (
 from registry.http.shapes.views import View
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import (
-    DIMENSIONS,
     GetCoordinates,
     ListCoordinates,
     NodeCoordinate,
-    StoredCoordinate,
     UpdateCoordinates,
 )
+from registry.values.coordinates import DIMENSIONS, Coordinate
 
 routes = Routes()
 
@@ -70,7 +69,7 @@ def _short(value: float) -> float | int:
     return int(value) if value.is_integer() and abs(value) < 1e15 else value
 
 
-def point_view(coord: StoredCoordinate) -> CoordinateView:
+def point_view(coord: Coordinate) -> CoordinateView:
     return CoordinateView(
         [_short(each) for each in coord.vec],
         _short(coord.error),
@@ -91,8 +90,8 @@ def _coordinate(
     error: float = 0.0,
     adjustment: float = 0.0,
     height: float = 0.0,
-) -> StoredCoordinate:
-    return StoredCoordinate(vec=tuple(vec or ()), error=error, adjustment=adjustment, height=height)
+) -> Coordinate:
+    return Coordinate(vec=tuple(vec or ()), error=error, adjustment=adjustment, height=height)
 
 
 _FIELDS = fields(
@@ -116,7 +115,7 @@ _FIELDS = fields(
 async def update(request: ApiRequest) -> ApiResponse:
     given = await read_body(request, _FIELDS, "CoordinateUpdateRequest")
     use_datacenter(request, request.query.get("dc") or given.get("datacenter", ""))
-    coord = given.get("coord", StoredCoordinate(vec=()))
+    coord = given.get("coord", Coordinate(vec=()))
     if len(coord.vec) != DIMENSIONS:
         raise HttpError(500, "incompatible coordinate")
     known = NodeCoordinate(
@@ -185,7 +184,7 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
     known = await agent.read(ListCoordinates(), ReadOptions())
     placed = {each.node: each for each in known.value if not each.segment}
     servers = [
-        placed.get(member.name, NodeCoordinate(node=member.name, coord=StoredCoordinate()))
+        placed.get(member.name, NodeCoordinate(node=member.name, coord=Coordinate()))
         for member in agent.membership.members()
         if member.tags.get("role") == "consul"
     ]

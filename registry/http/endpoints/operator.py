@@ -25,10 +25,10 @@ from registry.http.options import DATACENTER, READ, json_body, shows
 from registry.http.params import datacenter, decode_json, parse_bool, parse_uint, read_options
 from registry.http.shapes.body_readers import fields, read_body, text
 from registry.server.autopilot import ServerHealth
-from registry.server.gossip_keys import KeyOperation, PoolKeys
 from registry.server.rpc.calls import AutopilotCall, FactsCall, RemoveCall
 from registry.state.operator import AutopilotRecord, AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.values.durations import MILLISECOND, format_duration, parse_duration
+from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.quote import quote
 
 routes = Routes()

@@ -12,15 +12,10 @@ from registry.membership.addresses import Address, pack_ip
 from registry.membership.interfaces import LogNotice
 from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.filters import PatternCompiler
-from registry.membership.serf.key_queries import Ring
 from registry.membership.serf.member_table import MemberTable
-from registry.membership.serf.values import (
-    Deliver,
-    Member,
-    MemberStatus,
-    SerfEvent,
-    SerfOutput,
-)
+from registry.membership.serf.values import Deliver, SerfEvent, SerfOutput
+from registry.membership.swim.crypto import Keyring
+from registry.values.members import Member, MemberStatus
 
 
 class SwimLayer(Protocol):
@@ -68,7 +63,7 @@ class SerfContext:
     members: MemberTable
     lower: SwimLayer
     gossip_interval_ms: int
-    ring: Ring | None = None
+    ring: Keyring | None = None
     now_ms: int = 0
     phase: MemberPhase = MemberPhase.ALIVE
     outputs: list[SerfOutput] = field(default_factory=list)

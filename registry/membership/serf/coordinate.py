@@ -25,50 +25,15 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-DIMENSIONS = 8
-ERROR_MAX = 1.5
+from registry.values.coordinates import DIMENSIONS, ERROR_MAX, HEIGHT_MIN, Coordinate
+
 _ERROR_WEIGHT = 0.25
 _POSITION_WEIGHT = 0.25
 _ADJUSTMENT_WINDOW = 20
-HEIGHT_MIN = 1e-5
 _LATENCY_FILTER_SIZE = 3
 _GRAVITY_RHO = 150.0
 _ZERO = 1e-6
 RTT_MAX_S = 10.0
-
-
-class Coordinate(msgspec.Struct, frozen=True):
-    """A node's position in the network. Distances are seconds of round-trip time."""
-
-    vec: tuple[float, ...] = (0.0,) * DIMENSIONS
-    error: float = ERROR_MAX
-    adjustment: float = 0.0
-    height: float = HEIGHT_MIN
-
-    @property
-    def is_valid(self) -> bool:
-        """Whether it has eight dimensions and all numbers are finite."""
-        numbers = (*self.vec, self.error, self.adjustment, self.height)
-        return len(self.vec) == DIMENSIONS and all(math.isfinite(number) for number in numbers)
-
-    def raw_distance(self, other: Coordinate) -> float:
-        """Round-trip time in seconds, without the adjustments."""
-        return math.dist(self.vec, other.vec) + self.height + other.height
-
-    def distance(self, other: Coordinate) -> float:
-        """Expected round-trip time between the two, in seconds."""
-        raw = self.raw_distance(other)
-        adjusted = raw + self.adjustment + other.adjustment
-        return adjusted if adjusted > 0.0 else raw
-
-    def pushed(self, force: float, origin: Coordinate, rng: random.Random) -> Coordinate:
-        """Return it moved by `force` seconds away from `origin`, or towards it if negative."""
-        direction, apart = _direction(origin.vec, self.vec, rng)
-        vec = tuple(at + unit * force for at, unit in zip(self.vec, direction, strict=True))
-        if apart <= _ZERO:
-            return msgspec.structs.replace(self, vec=vec)
-        height = (self.height + origin.height) * force / apart + self.height
-        return msgspec.structs.replace(self, vec=vec, height=max(HEIGHT_MIN, height))
 
 
 _ORIGIN = Coordinate()
@@ -130,7 +95,7 @@ class CoordinateClient:
         share = _ERROR_WEIGHT * weight
         error = min(ERROR_MAX, share * relative_error + own.error * (1.0 - share))
         force = _POSITION_WEIGHT * weight * (rtt - distance)
-        return msgspec.structs.replace(own, error=error).pushed(force, peer, self._rng)
+        return _pushed(msgspec.structs.replace(own, error=error), force, peer, self._rng)
 
     def _with_adjustment(self, own: Coordinate, peer: Coordinate, rtt: float) -> Coordinate:
         self._adjustments.append(rtt - own.raw_distance(peer))
@@ -140,12 +105,22 @@ class CoordinateClient:
     def _moved_by_gravity(self, own: Coordinate) -> Coordinate:
         # Not `share**2`: a power that is too large raises, a product becomes infinite.
         share = _ORIGIN.distance(own) / _GRAVITY_RHO
-        return own.pushed(-share * share, _ORIGIN, self._rng)
+        return _pushed(own, -share * share, _ORIGIN, self._rng)
 
     def _reset(self) -> None:
         self._own = Coordinate()
         self._adjustments.clear()
         self.resets += 1
+
+
+def _pushed(own: Coordinate, force: float, origin: Coordinate, rng: random.Random) -> Coordinate:
+    """Return `own` moved by `force` seconds away from `origin`, or towards it if negative."""
+    direction, apart = _direction(origin.vec, own.vec, rng)
+    vec = tuple(at + unit * force for at, unit in zip(own.vec, direction, strict=True))
+    if apart <= _ZERO:
+        return msgspec.structs.replace(own, vec=vec)
+    height = (own.height + origin.height) * force / apart + own.height
+    return msgspec.structs.replace(own, vec=vec, height=max(HEIGHT_MIN, height))
 
 
 def _direction(

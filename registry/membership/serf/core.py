@@ -25,7 +25,7 @@ from registry.membership.interfaces import ANYBODY, Recipient, SwimNode
 from registry.membership.member_view import member_of
 from registry.membership.merge_rules import MergeRules
 from registry.membership.serf.context import MemberPhase, SerfContext
-from registry.membership.serf.coordinate import Coordinate, CoordinateClient
+from registry.membership.serf.coordinate import CoordinateClient
 from registry.membership.serf.event_handling import EventHandling
 from registry.membership.serf.intent_handling import IntentHandling
 from registry.membership.serf.journal import Journal
@@ -48,14 +48,10 @@ from registry.membership.serf.reaper import MemberReaper
 from registry.membership.serf.reconnecting import Reconnecting
 from registry.membership.serf.snapshot import SnapshotLog, SnapshotState, SnapshotWrite
 from registry.membership.serf.state_exchange import StateExchange
-from registry.membership.serf.values import (
-    Member,
-    MemberEvent,
-    MemberStatus,
-    QueryEvent,
-    SerfOutput,
-)
+from registry.membership.serf.values import MemberEvent, QueryEvent, SerfOutput
 from registry.membership.swim.conflict_notes import ConflictNotes
+from registry.values.coordinates import Coordinate
+from registry.values.members import Member, MemberStatus
 
 
 class SerfCore:

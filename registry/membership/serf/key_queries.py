@@ -9,55 +9,25 @@ Source: gossip.md, section 10.
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Sequence
-from typing import Protocol
+from collections import Counter
 
 import msgspec
 
 from registry.errors import Rejected, RemoteProtocolError
 from registry.membership.serf.messages import KeyRequest, KeyResponse, decode, encode
+from registry.membership.swim.crypto import Keyring
+from registry.values.gossip_keys import KeyOperation, PoolKeys
 
-INSTALL, USE, REMOVE, LIST = (
-    "_serf_install-key",
-    "_serf_use-key",
-    "_serf_remove-key",
-    "_serf_list-keys",
-)
+#: The name of the query for each operation.
+NAMES = {
+    KeyOperation.INSTALL: "_serf_install-key",
+    KeyOperation.USE: "_serf_use-key",
+    KeyOperation.REMOVE: "_serf_remove-key",
+    KeyOperation.LIST: "_serf_list-keys",
+}
+INSTALL, USE, REMOVE, LIST = NAMES.values()
 
 NO_KEYRING = "No keyring to modify (encryption not enabled)"
-
-
-class Ring(Protocol):
-    """The keyring, as key queries change it. A change that is not allowed raises `Rejected`."""
-
-    @property
-    def keys(self) -> Sequence[bytes]:
-        """Primary first."""
-        ...
-
-    def install(self, key: bytes) -> None: ...
-    def use(self, key: bytes) -> None: ...
-    def remove(self, key: bytes) -> None: ...
-
-
-class KeyringResult(msgspec.Struct, frozen=True):
-    """Result of a key query. `keys` maps each key, in base64, to the number of nodes with it."""
-
-    nodes: int
-    answers: int = 0
-    errors: int = 0
-    messages: dict[str, str] = {}
-    keys: dict[str, int] = {}
-    primary_keys: dict[str, int] = {}
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether all nodes answered, without an error."""
-        return self.answers == self.nodes and self.errors == 0
-
-
-def is_key_query(name: str) -> bool:
-    return name in (INSTALL, USE, REMOVE, LIST)
 
 
 def encode_request(key: bytes = b"") -> bytes:
@@ -65,7 +35,7 @@ def encode_request(key: bytes = b"") -> bytes:
     return encode(KeyRequest(key))
 
 
-def execute(name: str, payload: bytes, ring: Ring | None) -> KeyResponse:
+def execute(name: str, payload: bytes, ring: Keyring | None) -> KeyResponse:
     """Execute a key query at once, and return the response."""
     if ring is None:
         return KeyResponse(result=False, message=NO_KEYRING)
@@ -76,17 +46,11 @@ def execute(name: str, payload: bytes, ring: Ring | None) -> KeyResponse:
         if name == LIST:
             keys = tuple(b64encode(key).decode() for key in ring.keys)
             return KeyResponse(result=True, keys=keys, primary_key=keys[0])
-        _CHANGES[name](ring, request.key)
+        changes = {INSTALL: ring.install, USE: ring.use, REMOVE: ring.remove}
+        changes[name](request.key)
     except (Rejected, RemoteProtocolError) as problem:
         return KeyResponse(result=False, message=str(problem))
     return KeyResponse(result=True)
-
-
-_CHANGES: dict[str, Callable[[Ring, bytes], None]] = {
-    INSTALL: lambda ring, key: ring.install(key),
-    USE: lambda ring, key: ring.use(key),
-    REMOVE: lambda ring, key: ring.remove(key),
-}
 
 
 def encode_truncated(response: KeyResponse, bytes_max: int) -> bytes:
@@ -101,22 +65,19 @@ def encode_truncated(response: KeyResponse, bytes_max: int) -> bytes:
     return encoded
 
 
-def tally(nodes: int, answers: dict[str, bytes]) -> KeyringResult:
+def tally(nodes: int, answers: dict[str, bytes], *, wan: bool = False) -> PoolKeys:
     """Summarize the answers (node name to payload) of a pool with `nodes` live members."""
-    errors, messages = 0, {}
-    keys: dict[str, int] = {}
-    primary_keys: dict[str, int] = {}
-    for node, payload in answers.items():
-        response = _response(payload)
-        if not response.result:
-            errors += 1
-        if response.message:
-            messages[node] = response.message
-        for key in response.keys or ():
-            keys[key] = keys.get(key, 0) + 1
-        if response.primary_key:
-            primary_keys[response.primary_key] = primary_keys.get(response.primary_key, 0) + 1
-    return KeyringResult(nodes, len(answers), errors, messages, keys, primary_keys)
+    by_node = {node: _response(payload) for node, payload in answers.items()}
+    responses = by_node.values()
+    return PoolKeys(
+        wan=wan,
+        nodes=nodes,
+        answers=len(responses),
+        errors=sum(not each.result for each in responses),
+        messages={node: each.message for node, each in by_node.items() if each.message},
+        keys=dict(Counter(key for each in responses for key in each.keys or ())),
+        primary_keys=dict(Counter(each.primary_key for each in responses if each.primary_key)),
+    )
 
 
 def _response(payload: bytes) -> KeyResponse:

@@ -21,7 +21,8 @@ from dataclasses import dataclass
 import msgspec
 
 from registry.membership.serf.intents import IntentKind, RecentIntents
-from registry.membership.serf.values import Member, MemberEvent, MemberEventKind, MemberStatus
+from registry.membership.serf.values import MemberEvent, MemberEventKind
+from registry.values.members import Member, MemberStatus
 
 _GONE = (MemberStatus.LEFT, MemberStatus.FAILED)
 

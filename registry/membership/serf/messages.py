@@ -16,9 +16,9 @@ import msgspec
 
 from registry.errors import RemoteProtocolError
 from registry.membership.fields import MsgpackMap, pack, unpack_prefix
-from registry.membership.serf.coordinate import Coordinate
 from registry.membership.serf.events import BufferedEvent, EventSlot
-from registry.membership.serf.values import Member, MemberStatus
+from registry.values.coordinates import Coordinate
+from registry.values.members import Member, MemberStatus
 
 #: Limits for the lists in one message, far above any pool that this protocol can support.
 MEMBERS_MAX = 100_000

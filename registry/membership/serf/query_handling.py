@@ -37,13 +37,13 @@ from registry.membership.serf.queries import (
     default_timeout_ms,
 )
 from registry.membership.serf.values import (
-    MemberStatus,
     NameLost,
     PersistKeyring,
     QueryAnswer,
     QueryClosed,
     QueryEvent,
 )
+from registry.values.members import MemberStatus
 
 PING = "_serf_ping"
 
@@ -223,7 +223,7 @@ class QueryHandling:
     # Internal queries.
 
     def _answer_internal(self, event: QueryEvent) -> None:
-        if key_queries.is_key_query(event.name):
+        if event.name in key_queries.NAMES.values():
             self._answer_key_query(event)
         elif event.name == conflict.QUERY:
             self._answer_conflict(event)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from registry.membership.serf.context import SerfContext
 from registry.membership.serf.coordinate import CoordinateClient
-from registry.membership.serf.values import MemberStatus
+from registry.values.members import MemberStatus
 
 
 class MemberReaper:

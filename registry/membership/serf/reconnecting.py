@@ -6,7 +6,7 @@ Source: gossip.md, section 8.8.
 from __future__ import annotations
 
 from registry.membership.serf.context import MemberPhase, SerfContext
-from registry.membership.serf.values import MemberStatus
+from registry.values.members import MemberStatus
 
 
 class Reconnecting:

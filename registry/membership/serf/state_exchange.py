@@ -11,7 +11,7 @@ from registry.membership.serf.event_handling import EventHandling
 from registry.membership.serf.intent_handling import IntentHandling
 from registry.membership.serf.messages import LeaveIntent, State, decode, encode
 from registry.membership.serf.query_handling import QueryHandling
-from registry.membership.serf.values import MemberStatus
+from registry.values.members import MemberStatus
 
 
 class StateExchange:

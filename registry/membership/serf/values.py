@@ -3,38 +3,12 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
 from typing import TypeAlias
 
 import msgspec
 
 from registry.membership.interfaces import LogNotice
-
-
-class MemberStatus(enum.IntEnum):
-    """The status of a member. The wire format and the API use these numbers."""
-
-    NONE = 0
-    ALIVE = 1
-    LEAVING = 2
-    LEFT = 3
-    FAILED = 4
-
-
-class Member(msgspec.Struct, frozen=True):
-    """One member of the pool at one moment."""
-
-    name: str
-    address: str
-    port: int
-    tags: Mapping[str, str] = {}
-    status: MemberStatus = MemberStatus.ALIVE
-    protocol_min: int = 1
-    protocol_max: int = 5
-    protocol_current: int = 2
-    delegate_min: int = 2
-    delegate_max: int = 5
-    delegate_current: int = 4
+from registry.values.members import Member
 
 
 class MemberEventKind(enum.Enum):

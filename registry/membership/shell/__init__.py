@@ -22,7 +22,6 @@ the loop never waits for it.
     keyring_file, snapshot_file   the formats of these files
     joins          joins the pool through given or remembered addresses
     answers        this member's queries, and the callers that wait for answers
-    key_manager    manages the pool's encryption keys by queries
     delivery       logs events and passes them to the listeners
     listeners      the listeners, each with a queue
 """

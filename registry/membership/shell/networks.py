@@ -6,8 +6,8 @@ import ipaddress
 from collections.abc import Sequence
 
 from registry.membership.merge_rules import MergeRules
-from registry.membership.serf.values import Member
 from registry.membership.settings import Network
+from registry.values.members import Member
 
 
 class AllowedNetworks:

@@ -10,20 +10,20 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 
 from registry.errors import NotFound, Rejected
 from registry.membership.addresses import Address, format_address
-from registry.membership.serf.coordinate import Coordinate
+from registry.membership.serf import key_queries
 from registry.membership.serf.filters import Filter
 from registry.membership.serf.query_handling import NewQuery
-from registry.membership.serf.values import Member, QueryAnswer, QueryEvent
+from registry.membership.serf.values import QueryAnswer, QueryEvent
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.answers import Answers
 from registry.membership.shell.delivery import Delivery
 from registry.membership.shell.effects import Effects
 from registry.membership.shell.files import PoolFiles
 from registry.membership.shell.joins import Joins
-from registry.membership.shell.key_manager import KeyManager
 from registry.membership.shell.listeners import EventStream, Listeners
 from registry.membership.shell.live_core import LiveCore, now_ms
 from registry.membership.shell.loop import GossipLoop
@@ -32,6 +32,9 @@ from registry.membership.shell.sockets import PacketInbox, bind
 from registry.membership.shell.startup import SavedState, build
 from registry.membership.shell.streams import Streams
 from registry.membership.shell.tasks import PoolTasks
+from registry.values.coordinates import Coordinate
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.members import Member, MemberStatus
 
 
 class GossipPool:
@@ -51,8 +54,6 @@ class GossipPool:
         self._streams = Streams(settings, live, tasks, networks, log)
         self._joins = Joins(live, log)
         self._answers = Answers(live)
-        #: The pool's encryption keys.
-        self.keys = KeyManager(live, self._answers)
         effects = Effects(
             live=live,
             inbox=self._inbox,
@@ -235,3 +236,20 @@ class GossipPool:
             relay_factor=relay_factor,
         )
         return self._answers.ask(question)
+
+    async def change_keys(
+        self, operation: KeyOperation, key: bytes = b"", relay_factor: int = 0
+    ) -> PoolKeys:
+        """List or change the encryption keys of all members.
+
+        Returns the answers of all members, or those that came before the timeout.
+        """
+        alive = sum(member.status is MemberStatus.ALIVE for member in self.members())
+        name, payload = key_queries.NAMES[operation], key_queries.encode_request(key)
+        answers: dict[str, bytes] = {}
+        async with aclosing(self.query(name, payload, relay_factor=relay_factor)) as stream:
+            async for answer in stream:
+                answers[answer.node] = answer.payload
+                if len(answers) >= alive:
+                    break
+        return key_queries.tally(alive, answers, wan=self._settings.label == "wan")

@@ -14,7 +14,8 @@ import logging
 from collections.abc import Callable, Sequence
 
 from registry.raft.messages import Configuration
-from registry.server.members import MemberStatus, PoolMember, ServerMember, server_of
+from registry.server.members import ServerMember, server_of
+from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
 
@@ -60,7 +61,7 @@ class AddressBook:
         if address != self.address_of(server_id):
             self.on_change(server_id)
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         """Update the addresses after a gossip member has changed."""
         found = [self._members.pop(member.name, None)]
         server = server_of(member)

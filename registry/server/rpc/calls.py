@@ -28,13 +28,13 @@ from registry.background import in_background
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import PeersAnswer
-from registry.server.gossip_keys import KeyOperation, PoolKeys
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.dump import StateDump
 from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result
+from registry.values.gossip_keys import KeyOperation, PoolKeys
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
 DUMP_NEXT, DUMP_CLOSE = "dump-next", "dump-close"

@@ -9,11 +9,12 @@ from registry.errors import ConfigError
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import Hello
-from registry.server.members import MemberStatus, PoolMember, host_port, server_of
+from registry.server.members import host_port, server_of
 from registry.server.rpc import identification, raft_transport
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.identification import Identification
 from registry.server.rpc.raft_transport import RpcTransport, wrong_server
+from registry.values.members import Member, MemberStatus
 
 #: The longest pause between attempts to reach a Raft peer. After a partition, a server is cut off
 #: until it is dialled again, even if gossip never missed it. There are few peers, so frequent
@@ -83,7 +84,7 @@ class ServerNetwork:
             group.create_task(self.transport.run(), name="raft-transport")
             group.create_task(self.rpc.run(), name="rpc-server")
 
-    def member_changed(self, member: PoolMember) -> None:
+    def member_changed(self, member: Member) -> None:
         """Update addresses after a member has changed. Reconnect at once if it is alive."""
         self.addresses.member_changed(member)
         server = server_of(member)

@@ -1,9 +1,6 @@
 """Stores the network coordinates of nodes, and sorts by the round-trip time that they predict.
 
-A coordinate is a point in a space of eight dimensions plus a height (the delay of the node's own
-access link), all in seconds. The distance between two coordinates estimates the round-trip time
-(Dabek et al., "Vivaldi", SIGCOMM 2004, with the height and adjustment terms). The gossip layer
-computes them. Only reads compare coordinates, never `apply`.
+The gossip layer computes them. Only reads compare coordinates, never `apply`.
 """
 
 from __future__ import annotations
@@ -19,19 +16,10 @@ from registry.state.catalog.records import fold, get_node
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.values.coordinates import Coordinate
 
-DIMENSIONS = 8
 _INDEX = "coordinates"
 _T = TypeVar("_T")
-
-
-class StoredCoordinate(msgspec.Struct, frozen=True, kw_only=True):
-    """A point. The default is the start value of every node: the origin, with the highest error."""
-
-    vec: tuple[float, ...] = (0.0,) * DIMENSIONS
-    error: float = 1.5
-    adjustment: float = 0.0
-    height: float = 1.0e-5
 
 
 class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,7 +27,7 @@ class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
 
     node: str
     segment: str = ""
-    coord: StoredCoordinate
+    coord: Coordinate
 
 
 COORDINATES: Table[NodeCoordinate] = Table("coordinates", NodeCoordinate)
@@ -93,17 +81,6 @@ class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
         return (coordinate_topic(self.node),)
 
 
-def distance(a: StoredCoordinate, b: StoredCoordinate) -> float:
-    """The estimated round-trip time in seconds.
-
-    The adjustments correct the average error of the model. They can make a short distance negative;
-    then the distance without them is returned.
-    """
-    plain = math.dist(a.vec, b.vec) + a.height + b.height
-    adjusted = plain + a.adjustment + b.adjustment
-    return adjusted if adjusted > 0.0 else plain
-
-
 def sort_by_distance(
     reader: Reader, near: str, items: list[Any], node_of: Callable[[Any], str]
 ) -> None:
@@ -125,11 +102,11 @@ def sort_by_distance(
     items.sort(key=key)
 
 
-def _coordinates_by_segment(reader: Reader, node: str) -> dict[str, StoredCoordinate]:
+def _coordinates_by_segment(reader: Reader, node: str) -> dict[str, Coordinate]:
     return {each.segment: each.coord for each in COORDINATES.scan(reader, fold(node))}
 
 
-def _distance_between(a: dict[str, StoredCoordinate], b: dict[str, StoredCoordinate]) -> float:
+def _distance_between(a: dict[str, Coordinate], b: dict[str, Coordinate]) -> float:
     """The distance within the segment that both nodes are in.
 
     If a node is in only one segment, that one is used.
@@ -142,4 +119,4 @@ def _distance_between(a: dict[str, StoredCoordinate], b: dict[str, StoredCoordin
         return math.inf
     if len(a[segment].vec) != len(b[segment].vec):
         return math.inf
-    return distance(a[segment], b[segment])
+    return a[segment].distance(b[segment])

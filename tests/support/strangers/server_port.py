@@ -17,13 +17,13 @@ from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.raft.shell.transport import encode_message
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
-from registry.server.gossip_keys import KeyOperation
 from registry.server.rpc import calls
 from registry.server.rpc.endpoint import ServerCalls
 from registry.state.base import ReadOptions
 from registry.state.machine import COMMANDS, QUERIES
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess
+from registry.values.gossip_keys import KeyOperation
 from support.strangers import HOLD_S, HOME, Stranger, Target, dial, drain, many, push
 
 TERMS = (0, 1, 1 << 40, (1 << 63) - 1)

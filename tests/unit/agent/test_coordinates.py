@@ -7,8 +7,9 @@ import random
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.state.base import Command, ReadOptions
 from registry.state.catalog.commands import Register
-from registry.state.catalog.coordinates import GetCoordinates, StoredCoordinate
+from registry.state.catalog.coordinates import GetCoordinates
 from registry.testing.consensus import InstantBackend
+from registry.values.coordinates import Coordinate
 
 
 class CountingBackend(InstantBackend):
@@ -19,9 +20,7 @@ class CountingBackend(InstantBackend):
         return await super().write(command)
 
 
-def sync_of(
-    backend: InstantBackend, places: list[StoredCoordinate], *, size: int = 1
-) -> CoordinateSync:
+def sync_of(backend: InstantBackend, places: list[Coordinate], *, size: int = 1) -> CoordinateSync:
     return CoordinateSync(
         backend,
         node="node1",
@@ -34,28 +33,28 @@ def sync_of(
     )
 
 
-async def stored(backend: InstantBackend) -> list[StoredCoordinate]:
+async def stored(backend: InstantBackend) -> list[Coordinate]:
     found = await backend.read(GetCoordinates(node="node1"), ReadOptions())
     return [each.coord for each in found.value]
 
 
 async def test_a_changed_coordinate_is_written_once_the_node_exists() -> None:
-    backend, places = CountingBackend(), [StoredCoordinate()]
+    backend, places = CountingBackend(), [Coordinate()]
     sync = sync_of(backend, places)
     assert await sync.send() is False, "the catalog does not know the node yet"
     await backend.write(Register(node="node1", address="127.0.0.1"))
     assert await sync.send() is True
-    assert await stored(backend) == [StoredCoordinate()]
+    assert await stored(backend) == [Coordinate()]
     before = backend.writes
     assert await sync.send() is True
     assert backend.writes == before, "nothing changed, so nothing is written"
-    places[0] = StoredCoordinate(height=0.5)
+    places[0] = Coordinate(height=0.5)
     assert await sync.send() is True
-    assert await stored(backend) == [StoredCoordinate(height=0.5)]
+    assert await stored(backend) == [Coordinate(height=0.5)]
 
 
 def test_large_clusters_write_less_often() -> None:
-    small = sync_of(InstantBackend(), [StoredCoordinate()])
-    large = sync_of(InstantBackend(), [StoredCoordinate()], size=6400)
+    small = sync_of(InstantBackend(), [Coordinate()])
+    large = sync_of(InstantBackend(), [Coordinate()], size=6400)
     assert 15 <= small.pause_s() <= 30
     assert 100 <= large.pause_s() <= 200

@@ -8,7 +8,6 @@ from itertools import islice
 
 import pytest
 
-from registry.agent.facade import MemberView
 from registry.agent.gossip.joining import (
     JoinFailed,
     JoinPlan,
@@ -21,6 +20,7 @@ from registry.agent.gossip.joining import (
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
 from registry.values.durations import SECOND
+from registry.values.members import Member
 
 
 class Pool:
@@ -35,12 +35,12 @@ class Pool:
         self.after = after  # number of calls that fail first
         self.own = own
         self.asked: list[tuple[str, bool]] = []
-        self.others: list[MemberView] = []
+        self.others: list[Member] = []
 
-    def local_member(self) -> MemberView:
-        return MemberView("n", "127.0.0.1", 8301, {})
+    def local_member(self) -> Member:
+        return Member("n", "127.0.0.1", 8301, {})
 
-    def members(self, *, wan: bool = False) -> list[MemberView]:
+    def members(self, *, wan: bool = False) -> list[Member]:
         return [self.local_member(), *self.others]
 
     async def join(self, address: str, *, wan: bool = False) -> int:
@@ -48,7 +48,7 @@ class Pool:
         if address in self.own:
             return 1
         if address in self.alive and len(self.asked) > self.after:
-            self.others.append(MemberView(address, "127.0.0.2", 8301, {}))
+            self.others.append(Member(address, "127.0.0.2", 8301, {}))
             return 1
         raise Unavailable(f"Failed to join {address}: connection refused")
 

@@ -34,10 +34,10 @@ from registry.plugins import Plugins
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall, FactsCall, ServerFacts
 from registry.state import kv
-from registry.state.catalog.coordinates import StoredCoordinate
 from registry.storage.store import Batch
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import OneMember
+from registry.values.coordinates import Coordinate
 from registry.watch_views import event_index
 from support.state import Replica
 from support.wire import connect, until
@@ -118,10 +118,8 @@ async def test_self_shows_the_configuration_under_the_names_that_clients_read(se
 
 async def test_self_shows_the_network_coordinate(serve: Any) -> None:
     class Placed(OneMember):
-        def coordinate(self) -> StoredCoordinate:
-            return StoredCoordinate(
-                vec=(0.25, *([0.0] * 7)), error=0.5, adjustment=-0.125, height=0.001
-            )
+        def coordinate(self) -> Coordinate:
+            return Coordinate(vec=(0.25, *([0.0] * 7)), error=0.5, adjustment=-0.125, height=0.001)
 
     async def shown(**more: bool) -> Any:
         config: dict[str, Any] = {"node_name": "node1", **more}

@@ -10,8 +10,8 @@ import httpx
 import pytest
 
 from registry.http.server import HttpServer
-from registry.server.gossip_keys import KeyOperation, PoolKeys
 from registry.testing.serving import OneMember
+from registry.values.gossip_keys import KeyOperation, PoolKeys
 
 KEY = bytes(range(16))
 TEXT = base64.b64encode(KEY).decode()

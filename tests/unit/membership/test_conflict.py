@@ -11,7 +11,7 @@ from registry.membership.serf.messages import (
     encode,
     encode_unknown_member,
 )
-from registry.membership.serf.values import Member
+from registry.values.members import Member
 
 OURS, THEIRS = b"\x0a\0\0\1", b"\x0a\0\0\2"
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from registry.membership.serf.coordinate import ERROR_MAX, HEIGHT_MIN, Coordinate, CoordinateClient
+from registry.membership.serf.coordinate import CoordinateClient
+from registry.values.coordinates import ERROR_MAX, HEIGHT_MIN, Coordinate
 
 VECTORS = Path(__file__).parent / "testdata" / "gossip"
 

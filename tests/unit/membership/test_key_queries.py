@@ -6,33 +6,12 @@ from base64 import b64encode
 
 import pytest
 
-from registry.errors import Rejected
 from registry.membership.serf import key_queries
 from registry.membership.serf.key_queries import encode_truncated, execute, tally
 from registry.membership.serf.messages import JoinIntent, KeyRequest, KeyResponse, decode, encode
+from registry.membership.swim.crypto import Keyring
 
 A, B = b"a" * 16, b"b" * 16
-
-
-class Ring:
-    """A list of keys that rejects the same changes as the real keyring."""
-
-    def __init__(self, *keys: bytes) -> None:
-        self.keys = list(keys)
-
-    def install(self, key: bytes) -> None:
-        if len(key) not in (16, 24, 32):
-            raise Rejected("key size must be 16, 24 or 32 bytes")
-        self.keys.append(key)
-
-    def use(self, key: bytes) -> None:
-        self.keys.remove(key)
-        self.keys.insert(0, key)
-
-    def remove(self, key: bytes) -> None:
-        if key == self.keys[0]:
-            raise Rejected("Removing the primary key is not allowed")
-        self.keys.remove(key)
 
 
 def request(key: bytes = b"") -> bytes:
@@ -48,14 +27,14 @@ def request(key: bytes = b"") -> bytes:
     ],
 )
 def test_a_key_query_changes_the_keyring(name: str, key: bytes, after: list[bytes]) -> None:
-    ring = Ring(A, B)
+    ring = Keyring([A, B])
     assert execute(name, request(key), ring) == KeyResponse(True)
-    assert ring.keys == after
+    assert list(ring.keys) == after
 
 
 def test_a_list_query_returns_the_keys() -> None:
     first, second = (b64encode(key).decode() for key in (A, B))
-    assert execute(key_queries.LIST, request(), Ring(A, B)) == KeyResponse(
+    assert execute(key_queries.LIST, request(), Keyring([A, B])) == KeyResponse(
         True, "", (first, second), first
     )
 
@@ -70,7 +49,7 @@ def test_a_list_query_returns_the_keys() -> None:
     ],
 )
 def test_a_refused_key_query_says_why(name: str, payload: bytes, message: str) -> None:
-    response = execute(name, payload, Ring(A))
+    response = execute(name, payload, Keyring([A]))
     assert not response.result
     assert message in response.message
 

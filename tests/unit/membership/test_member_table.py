@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from registry.membership.serf.member_table import MemberTable
-from registry.membership.serf.values import Member, MemberEventKind, MemberStatus
+from registry.membership.serf.values import MemberEventKind
+from registry.values.members import Member, MemberStatus
 
 BETA = Member("beta", "10.0.0.2", 7946)
 

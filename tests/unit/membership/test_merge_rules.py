@@ -7,7 +7,7 @@ import pytest
 
 from registry.membership.agent_tags import AgentTags
 from registry.membership.merge_rules import LanRules, OpenRules, WanRules
-from registry.membership.serf.values import Member, MemberStatus
+from registry.values.members import Member, MemberStatus
 
 CLIENT = AgentTags(node_id="id-1", datacenter="dc1", build="1.8.4")
 SERVER = AgentTags(

@@ -14,7 +14,6 @@ from registry.membership.interfaces import LogNotice, NodeState, SwimNode
 from registry.membership.merge_rules import WanRules
 from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.context import MemberPhase, SerfContext
-from registry.membership.serf.coordinate import Coordinate
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.member_table import MemberTable
 from registry.membership.serf.messages import (
@@ -37,13 +36,14 @@ from registry.membership.serf.values import (
     Deliver,
     Left,
     MemberEvent,
-    MemberStatus,
     QueryAnswer,
     QueryEvent,
     SerfOutput,
     UserEvent,
 )
 from registry.state.regexp import compile_pattern
+from registry.values.coordinates import Coordinate
+from registry.values.members import MemberStatus
 
 ALPHA = SwimNode("alpha", ("10.0.0.1", 7946), encode_tags({"role": "web"}))
 BETA = SwimNode("beta", ("10.0.0.2", 7946), encode_tags({"role": "db"}))

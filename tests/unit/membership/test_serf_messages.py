@@ -12,7 +12,6 @@ import msgpack  # type: ignore[import-untyped]
 import pytest
 
 from registry.errors import RemoteProtocolError
-from registry.membership.serf.coordinate import Coordinate
 from registry.membership.serf.events import BufferedEvent, EventSlot
 from registry.membership.serf.filters import decode_filter, encode_filter
 from registry.membership.serf.messages import (
@@ -35,6 +34,7 @@ from registry.membership.serf.messages import (
     encode_tags,
     encode_unknown_member,
 )
+from registry.values.coordinates import Coordinate
 
 VECTORS = sorted((Path(__file__).parent / "testdata" / "gossip").glob("*.json"))
 KINDS = {

@@ -6,8 +6,8 @@ import pytest
 
 from registry.raft.messages import Configuration
 from registry.raft.messages import Peer as RaftServer
-from registry.server.members import MemberStatus, PoolMember
 from registry.server.rpc.addresses import AddressBook
+from registry.values.members import Member, MemberStatus
 from support.pool import DATACENTER, client_member, server_id, server_member
 
 FAILED, LEFT, REAPED = MemberStatus.FAILED, MemberStatus.LEFT, MemberStatus.REAPED
@@ -16,7 +16,7 @@ A = server_id("a")
 AT_1, AT_2, AT_3 = "10.0.0.1:8300", "10.0.0.2:8300", "10.0.0.3:8300"
 
 
-def a_at(host: int, status: MemberStatus = MemberStatus.ALIVE, name: str = "a") -> PoolMember:
+def a_at(host: int, status: MemberStatus = MemberStatus.ALIVE, name: str = "a") -> Member:
     """A member with the id of server a."""
     return server_member(name, status, address=f"10.0.0.{host}", id=A)
 
@@ -41,7 +41,7 @@ def a_at(host: int, status: MemberStatus = MemberStatus.ALIVE, name: str = "a") 
         pytest.param(AT_3, [a_at(1), a_at(2, name="copy")], AT_1, id="a-copy-of-one-that-moved"),
     ],
 )
-def test_the_address_of_a_server(configured: str, events: list[PoolMember], expected: str) -> None:
+def test_the_address_of_a_server(configured: str, events: list[Member], expected: str) -> None:
     book = AddressBook(DATACENTER)
     if configured:
         book.configure(Configuration((RaftServer(A, configured),)))

@@ -15,8 +15,9 @@ from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.shell.reports import FollowerView
 from registry.server import autopilot
 from registry.server.autopilot import DEFAULT_SETTINGS, Autopilot, Outlook, is_healthy, next_removal
-from registry.server.members import MemberStatus, PoolMember, servers_of
+from registry.server.members import servers_of
 from registry.state.operator import AutopilotSettings
+from registry.values.members import Member, MemberStatus
 from support.pool import FakePool, server_id, server_member
 from support.servers import until
 
@@ -126,7 +127,7 @@ class TestHealth:
         ],
     )
     def test_a_follower(
-        self, follower: FollowerView | None, member: PoolMember, expected: bool
+        self, follower: FollowerView | None, member: Member, expected: bool
     ) -> None:
         outlook = Outlook(
             settings=DEFAULT_SETTINGS,

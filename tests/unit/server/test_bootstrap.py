@@ -28,9 +28,10 @@ from registry.server.bootstrap import (
     decide,
     peers_answer,
 )
-from registry.server.members import MemberStatus, PoolMember, ServerMember, servers_of
+from registry.server.members import ServerMember, servers_of
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
+from registry.values.members import Member, MemberStatus
 from support.local_network import LocalNetwork
 from support.pool import FakePool, server_id, server_member
 from support.servers import until
@@ -38,18 +39,18 @@ from support.servers import until
 ALIVE, FAILED = MemberStatus.ALIVE, MemberStatus.FAILED
 
 
-def expecting(names: str, **tags: str) -> list[PoolMember]:
+def expecting(names: str, **tags: str) -> list[Member]:
     return [
         server_member(name, address=f"10.0.0.{ord(name)}", tags={"expect": "3"} | tags)
         for name in names
     ]
 
 
-def seen(members: Sequence[PoolMember]) -> list[ServerMember]:
+def seen(members: Sequence[Member]) -> list[ServerMember]:
     return servers_of(members, "dc1")
 
 
-def blank(name: str, members: Sequence[PoolMember], **changes: object) -> PeersAnswer:
+def blank(name: str, members: Sequence[Member], **changes: object) -> PeersAnswer:
     """The answer of a blank server that knows `members`."""
     fields: dict[str, object] = {
         "server_id": server_id(name),
@@ -145,7 +146,7 @@ PEER = (Peer(server_id("z"), "10.0.0.122:8300"),)
     ],
 )
 def test_the_decision_of_a_blank_server(
-    members: list[PoolMember], given: list[PeersAnswer], expected: type[BootstrapDecision]
+    members: list[Member], given: list[PeersAnswer], expected: type[BootstrapDecision]
 ) -> None:
     decision = decide(server_id("a"), 3, seen(members), answers(*given))
     assert isinstance(decision, expected), decision
@@ -199,7 +200,7 @@ class Race:
     raft: RaftSettings = field(default_factory=lambda: RaftSettings(election_timeout_ms=300))
     questions: int = 0
 
-    def add(self, name: str, expect: int, *members: PoolMember, reuses_id: bool = False) -> Machine:
+    def add(self, name: str, expect: int, *members: Member, reuses_id: bool = False) -> Machine:
         own = server_id(name)
         store = MemoryStore()
         driver = RaftDriver(

@@ -10,11 +10,12 @@ import pytest
 from registry.errors import NoPath, OutcomeUnknown, Unavailable
 from registry.rpc.server import Caller
 from registry.server.datacenters import DatacenterClients, nearest_first
-from registry.server.members import MemberStatus, PoolMember
 from registry.server.rpc import calls
 from registry.state.base import ReadOptions
-from registry.state.catalog.coordinates import NodeCoordinate, StoredCoordinate
+from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.kv import KvGet, KvSet
+from registry.values.coordinates import Coordinate
+from registry.values.members import Member, MemberStatus
 from support.local_agent import running
 from support.pool import server_member
 from support.servers import DATACENTER, LocalCluster, cluster_of
@@ -25,26 +26,26 @@ HERE = "dc0"
 class Wan:
     """Implements `registry.server.datacenters.WanPool`."""
 
-    def __init__(self, *members: PoolMember, places: Mapping[str, float] | None = None) -> None:
+    def __init__(self, *members: Member, places: Mapping[str, float] | None = None) -> None:
         self._members, self._places = members, places or {}
 
-    def members(self) -> tuple[PoolMember, ...]:
+    def members(self) -> tuple[Member, ...]:
         return self._members
 
-    def coordinate(self, name: str) -> StoredCoordinate | None:
+    def coordinate(self, name: str) -> Coordinate | None:
         place = self._places.get(name)
-        return None if place is None else StoredCoordinate(vec=(place, *([0.0] * 7)))
+        return None if place is None else Coordinate(vec=(place, *([0.0] * 7)))
 
 
 def wan_member(
     name: str, datacenter: str, status: MemberStatus = MemberStatus.ALIVE, port: int = 8300
-) -> PoolMember:
+) -> Member:
     return server_member(
         f"{name}.{datacenter}", status, address="127.0.0.1", port=port, dc=datacenter
     )
 
 
-def all_of(cluster: LocalCluster) -> list[PoolMember]:
+def all_of(cluster: LocalCluster) -> list[Member]:
     return [
         wan_member(each.name, DATACENTER, port=int(each.address.rpartition(":")[2]))
         for each in cluster.members
@@ -52,7 +53,7 @@ def all_of(cluster: LocalCluster) -> list[PoolMember]:
 
 
 @asynccontextmanager
-async def ways(*members: PoolMember) -> AsyncIterator[DatacenterClients]:
+async def ways(*members: Member) -> AsyncIterator[DatacenterClients]:
     made = DatacenterClients(HERE, "s0", hold_timeout_s=1.0)
     made.attach(Wan(*members))
     async with running(made):
@@ -144,13 +145,13 @@ async def test_known_datacenters_have_their_servers_and_coordinates() -> None:
 
 def test_datacenters_are_sorted_by_their_median_distance() -> None:
     def area(name: str, *places: float) -> calls.DatacenterServers:
-        coordinates = (StoredCoordinate(vec=(place, *([0.0] * 7))) for place in places)
+        coordinates = (Coordinate(vec=(place, *([0.0] * 7))) for place in places)
         return calls.DatacenterServers(
             name, tuple(NodeCoordinate(node="n", coord=each) for each in coordinates)
         )
 
     found = [area("far", 0.1, 0.9, 0.9), area("near", 0.3, 0.3, 2.0), area("own", 5.0)]
-    assert [each.name for each in nearest_first(found, "own", StoredCoordinate())] == [
+    assert [each.name for each in nearest_first(found, "own", Coordinate())] == [
         "own",
         "near",
         "far",

@@ -21,7 +21,6 @@ from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import RpcPoolSettings
 from registry.server import autopilot
 from registry.server.autopilot import DEFAULT_SETTINGS
-from registry.server.members import MemberStatus, PoolMember
 from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc import calls
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
@@ -32,6 +31,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.ports import free_ports
+from registry.values.members import Member, MemberStatus
 from support.pool import DATACENTER, FakePool, server_id, server_member
 from support.servers import until
 
@@ -45,7 +45,7 @@ class SharedPool(FakePool):
         super().__init__()
         self.listeners: list[Server] = []
 
-    def tell(self, member: PoolMember) -> None:
+    def tell(self, member: Member) -> None:
         if member.status is MemberStatus.REAPED:
             self.by_name.pop(member.name, None)
         else:

@@ -15,7 +15,6 @@ from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.server.members import MemberStatus
 from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
 from registry.server.server import Server, ServerSettings
@@ -31,6 +30,7 @@ from registry.state.operator import SetAutopilot
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
+from registry.values.members import MemberStatus
 from support.local_network import LocalNetwork
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until

@@ -8,13 +8,14 @@ from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
 from registry.server.levels import require_level
-from registry.server.members import MemberStatus, PoolMember, servers_of
+from registry.server.members import servers_of
+from registry.values.members import Member, MemberStatus
 from support.pool import server_id
 
 SERVERS = tuple(RaftServer(server_id(name), f"{name}:8300") for name in "ab")
 
 
-def member(name: str, level: int, status: MemberStatus = MemberStatus.ALIVE) -> PoolMember:
+def member(name: str, level: int, status: MemberStatus = MemberStatus.ALIVE) -> Member:
     tags = AgentTags(
         node_id=server_id(name),
         datacenter="dc1",
@@ -23,7 +24,7 @@ def member(name: str, level: int, status: MemberStatus = MemberStatus.ALIVE) -> 
         rpc_port=8300,
         feature_level=level,
     ).to_tags()
-    return PoolMember(name=name, address="10.0.0.1", port=8301, status=status, tags=tags)
+    return Member(name=name, address="10.0.0.1", port=8301, status=status, tags=tags)
 
 
 @pytest.mark.parametrize(
@@ -34,7 +35,7 @@ def member(name: str, level: int, status: MemberStatus = MemberStatus.ALIVE) -> 
         pytest.param([member("a", 2), member("b", 2), member("c", 1)], id="another without vote"),
     ],
 )
-def test_a_level_that_all_servers_have_is_accepted(members: list[PoolMember]) -> None:
+def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> None:
     require_level(2, SERVERS, servers_of(members, "dc1"))
 
 
@@ -45,7 +46,7 @@ def test_a_level_that_all_servers_have_is_accepted(members: list[PoolMember]) ->
         pytest.param([member("a", 2)], server_id("b"), id="not in the pool"),
     ],
 )
-def test_the_error_names_the_server_that_is_too_old(members: list[PoolMember], name: str) -> None:
+def test_the_error_names_the_server_that_is_too_old(members: list[Member], name: str) -> None:
     with pytest.raises(ServerTooOld, match=f"server {name} is too old .* upgrade it first"):
         require_level(2, SERVERS, servers_of(members, "dc1"))
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from registry.server.members import MemberStatus, is_client, server_of, servers_of
+from registry.server.members import is_client, server_of, servers_of
+from registry.values.members import MemberStatus
 from support.pool import client_member, server_id, server_member
 
 

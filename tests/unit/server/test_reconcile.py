@@ -19,7 +19,6 @@ from registry.raft.membership import (
 )
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.server import reconcile
-from registry.server.members import MemberStatus, PoolMember
 from registry.server.reconcile import (
     STRAY_S,
     LocalServerFacts,
@@ -33,6 +32,7 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_node, get_service
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check
+from registry.values.members import Member, MemberStatus
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until
 
@@ -148,9 +148,7 @@ async def test_the_leader_registers_itself_with_all_details(cluster: Cluster) ->
         pytest.param(FACTS.as_member(), id="self"),
     ],
 )
-async def test_nothing_is_written_if_nothing_has_changed(
-    cluster: Cluster, member: PoolMember
-) -> None:
+async def test_nothing_is_written_if_nothing_has_changed(cluster: Cluster, member: Member) -> None:
     reconciler = cluster.reconciler(FakePool(member))
     await reconciler.handle(member)
     written = len(cluster.commands), len(cluster.changes)
@@ -170,7 +168,7 @@ async def test_nothing_is_written_if_nothing_has_changed(
     ],
 )
 async def test_a_changed_address_or_id_is_written(
-    cluster: Cluster, changed: PoolMember, address: str, node_id: str
+    cluster: Cluster, changed: Member, address: str, node_id: str
 ) -> None:
     reconciler = cluster.reconciler(FakePool())
     await reconciler.handle(client_member("c"))
@@ -277,7 +275,7 @@ async def test_a_member_that_left_is_removed_from_catalog_and_raft(
         pytest.param(server_member("A", REAPED), id="self-reaped"),
     ],
 )
-def test_members_that_need_no_change(cluster: Cluster, member: PoolMember) -> None:
+def test_members_that_need_no_change(cluster: Cluster, member: Member) -> None:
     assert catalog_command(member, cluster.backend.machine.reader, FACTS) is None
     assert raft_change(member, [member], cluster.configuration, FACTS) is None
 
@@ -345,7 +343,7 @@ THREE = Configuration((server("a", 1), server("b", 2), server("c", 3)), 7)
     ],
 )
 def test_the_raft_change_for_a_server(
-    member: PoolMember, configuration: Configuration, expected: ConfigChange | None
+    member: Member, configuration: Configuration, expected: ConfigChange | None
 ) -> None:
     others = [server_member("a"), server_member("n", address="10.0.0.9")]
     assert raft_change(member, [*others, member], configuration, FACTS) == expected

@@ -11,7 +11,7 @@ from registry.errors import OutOfRange
 from registry.state.base import Command
 from registry.state.bounds import NESTING_MAX
 from registry.state.catalog.commands import Register
-from registry.state.catalog.coordinates import NodeCoordinate, StoredCoordinate, UpdateCoordinates
+from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.changes import Cursor
 from registry.state.kv import KvCas, KvSet
 from registry.state.machine import decode_command, encode_command
@@ -20,6 +20,7 @@ from registry.state.sessions import SessionCreate
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import KvOperation, NodeOperation, Txn
 from registry.values.catalog import Node, Service
+from registry.values.coordinates import Coordinate
 
 
 def nested(depth: int) -> dict[str, Any]:
@@ -31,7 +32,7 @@ def nested(depth: int) -> dict[str, Any]:
 
 
 def placed(*vec: float) -> UpdateCoordinates:
-    return UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=StoredCoordinate(vec=vec)),))
+    return UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate(vec=vec)),))
 
 
 @pytest.mark.parametrize(

@@ -9,22 +9,21 @@ from registry.state.catalog.coordinates import (
     GetCoordinates,
     ListCoordinates,
     NodeCoordinate,
-    StoredCoordinate,
     UpdateCoordinates,
-    distance,
     sort_by_distance,
 )
 from registry.state.catalog.queries import ListNodes
 from registry.state.topics import Topic
+from registry.values.coordinates import Coordinate
 from support.state import Replica
 
 
-def at(x: float, *, height: float = 0.0, adjustment: float = 0.0) -> StoredCoordinate:
+def at(x: float, *, height: float = 0.0, adjustment: float = 0.0) -> Coordinate:
     vec = (x, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0)
-    return StoredCoordinate(vec=vec, error=0.5, height=height, adjustment=adjustment)
+    return Coordinate(vec=vec, error=0.5, height=height, adjustment=adjustment)
 
 
-def update(**places: StoredCoordinate) -> UpdateCoordinates:
+def update(**places: Coordinate) -> UpdateCoordinates:
     updates = tuple(NodeCoordinate(node=name, coord=coord) for name, coord in places.items())
     return UpdateCoordinates(updates=updates)
 
@@ -47,9 +46,9 @@ def replica() -> Replica:
         pytest.param(at(0.0, adjustment=-0.005), at(0.003), 0.003, id="never-negative"),
     ],
 )
-def test_distance(a: StoredCoordinate, b: StoredCoordinate, expected: float) -> None:
-    assert distance(a, b) == pytest.approx(expected)
-    assert distance(b, a) == distance(a, b)
+def test_distance(a: Coordinate, b: Coordinate, expected: float) -> None:
+    assert a.distance(b) == pytest.approx(expected)
+    assert b.distance(a) == a.distance(b)
 
 
 @pytest.mark.parametrize(

@@ -11,12 +11,7 @@ import pytest
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command, Query, Refused
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.coordinates import (
-    ListCoordinates,
-    NodeCoordinate,
-    StoredCoordinate,
-    UpdateCoordinates,
-)
+from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.health import (
     AllHealth,
     ChecksInState,
@@ -57,6 +52,7 @@ from registry.state.sinks import AdvanceSink
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch
 from registry.values.catalog import Check, Service
+from registry.values.coordinates import Coordinate
 from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.random_commands import RandomCommands
 from support.state import Replica
@@ -109,7 +105,7 @@ def full() -> Replica:
         SetAutopilot(settings=AutopilotSettings()),
         GiveOrder(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
-        UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=StoredCoordinate()),)),
+        UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
     ]
     for command in commands:
         assert not isinstance(replica.apply(command), Refused), command

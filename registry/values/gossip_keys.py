@@ -26,3 +26,8 @@ class PoolKeys(msgspec.Struct, frozen=True, kw_only=True):
     messages: dict[str, str]  # by node name
     keys: dict[str, int]
     primary_keys: dict[str, int]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all nodes answered, without an error."""
+        return self.answers == self.nodes and self.errors == 0
