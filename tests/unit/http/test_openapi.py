@@ -294,3 +294,7 @@ def test_every_parameter_name_in_the_sources_is_declared() -> None:
     assert len(asked) > 25
     # The pages of panels are not part of the API.
     assert asked - declared == {"token", "theme"}
+
+
+def test_the_agent_s_own_member_has_the_name_that_the_answer_uses() -> None:
+    assert "Member" in DOCUMENT["components"]["schemas"]["SelfObject"]["properties"]
