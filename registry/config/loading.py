@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, Protocol, TypeVar
 
@@ -32,7 +31,6 @@ from registry.config.files import (
     ConfigSource,
     Load,
     Unreadable,
-    find_files,
     read_paths,
     read_source,
 )
@@ -156,16 +154,12 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
     formats are skipped then. Errors in files are ignored here and reported when the configuration
     is loaded.
     """
-    sections = [
-        section
-        for text, load in _readable(flags, formats)
-        if isinstance(section := _plugins_section(text, load), Mapping)
-    ]
-    selection = PluginSelection()
-    for section in sections:
-        with suppress(msgspec.ValidationError):
-            selection = selection.joined(msgspec.convert(section, PluginSelection))
-    return selection
+    if flags.config_format and f".{flags.config_format}" not in formats:
+        flags = replace(flags, paths=(), config_format="")
+    section: dict[str, Any] = {}
+    for source in _sources(flags, formats, Mistakes()):
+        section = merged(section, source.decoded.values.get("plugins", {}))
+    return overlaid(PluginSelection(), section)
 
 
 def selection_of(config: AgentConfig) -> PluginSelection:
@@ -178,24 +172,6 @@ def selection_of(config: AgentConfig) -> PluginSelection:
         order=section.order,
         settings=section.settings,
     )
-
-
-def _readable(
-    flags: AgentFlags, formats: Mapping[str, Load]
-) -> Iterator[tuple[tuple[Path, str], Load]]:
-    for given in flags.paths:
-        with suppress(ConfigError, OSError, UnicodeDecodeError):
-            for path in list(find_files([given], flags.config_format, formats)):
-                suffix = f".{flags.config_format}" if flags.config_format else path.suffix
-                yield (path, path.read_text()), formats[suffix]
-    for fragment in flags.fragments:
-        yield (Path("-hcl"), fragment), load_hcl
-
-
-def _plugins_section(source: tuple[Path, str], load: Load) -> object:
-    with suppress(ConfigError):
-        return load(*source).get("plugins")
-    return None
 
 
 def _plugin_settings(

@@ -15,7 +15,7 @@ from registry.agent.process.validate import validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.flags import AgentFlags, parse_agent_flags
-from registry.config.loading import LoadedConfig, load_config, load_flags
+from registry.config.loading import LoadedConfig, load_config, load_flags, plugin_selection
 from registry.config.settling import HostFacts, settle
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
@@ -735,6 +735,15 @@ def test_plugins_add_formats_checks_and_handlers(tmp_path: Path) -> None:
         ("mail", {"mail": "me"}, ()),
         ("", {}, ("x",)),
     ]
+
+
+def test_a_plugin_that_hcl_disables_is_known_before_plugins_are_loaded(tmp_path: Path) -> None:
+    (tmp_path / "a.hcl").write_text('plugins { disable = ["a"] }')
+    (tmp_path / "b.json").write_text('{"plugins": {"disable": ["b"]}}')
+    arguments = [f"-config-dir={tmp_path}", "-hcl", 'plugins { disable = ["c"] }']
+    assert plugin_selection(parse_agent_flags(arguments)).disable == ("a", "b", "c")
+    of_a_plugin = parse_agent_flags([*arguments, "-config-format=yaml"])
+    assert plugin_selection(of_a_plugin).disable == ("c",)
 
 
 class Limits(msgspec.Struct, frozen=True):
