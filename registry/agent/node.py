@@ -42,8 +42,8 @@ from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, o
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.sinks import MetricsFeed
 from registry.agent.watches.runner import Render, Watches
+from registry.config.files import edits
 from registry.config.flags import AgentFlags
-from registry.config.following import ConfigPaths, edits
 from registry.config.loading import LoadedConfig, file_formats
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError, StorageError
@@ -418,8 +418,7 @@ class AgentNode:
             await self._reload(reloader, only_if_changed=True)
 
     async def _follow_edits(self, reloader: Reloader) -> None:
-        paths = ConfigPaths(self.loaded.paths, lambda: file_formats(self.plugins).keys())
-        async for names in edits(paths):
+        async for names in edits(self.loaded.paths, lambda: file_formats(self.plugins).keys()):
             logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
             await self._reload(reloader, only_if_changed=True)
 

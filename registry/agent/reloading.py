@@ -21,7 +21,13 @@ from registry.agent.plugin_life import PluginLife
 from registry.agent.process.logs import LogTap, set_level
 from registry.agent.watches.runner import Watches
 from registry.config.flags import AgentFlags
-from registry.config.loading import LoadedConfig, file_formats, load_flags, plugin_selection
+from registry.config.loading import (
+    LoadedConfig,
+    file_formats,
+    load_flags,
+    plugin_selection,
+    reload_definitions,
+)
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
 from registry.config.values import AgentConfig
@@ -74,7 +80,7 @@ class Reloader:
         async with self._reloading:
             before = self._plugins.settings
             try:
-                new = await asyncio.to_thread(self._read)
+                new = await asyncio.to_thread(self._read, only_if_changed)
                 report = plan_reload(self.loaded, new)
                 if only_if_changed and not report.items:
                     return report
@@ -96,12 +102,15 @@ class Reloader:
             logger.info("reload: %s", line)
         return report
 
-    def _read(self) -> LoadedConfig:
+    def _read(self, after_edit: bool) -> LoadedConfig:
         """Read and validate the configuration files.
 
-        Plugins that now have their required settings are enabled before that, because the same
-        files may contain keys that only these plugins know.
+        After an edit of definitions only, the other keys are not settled and validated again.
         """
+        if after_edit and (same := reload_definitions(self.loaded, self._flags, self._plugins)):
+            return same
+        # Plugins that now have their required settings are enabled first, because the same files
+        # may contain keys that only these plugins know.
         selection = plugin_selection(self._flags, file_formats(self._plugins))
         in_force = self._plugins.settings
         with suppress(ConfigError):  # reported in full by load_flags

@@ -1,13 +1,23 @@
-"""Converts definitions of services and checks to request bodies of the HTTP API."""
+"""Converts definitions of services and checks to request bodies of the HTTP API.
+
+The service transforms of plugins receive and return such bodies.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
+from msgspec import Struct
+from msgspec.structs import asdict
+
 from registry.config.api_names import spelled
+from registry.config.definition_reader import read_service
+from registry.config.definition_rules import validate_service
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.errors import ConfigError
 from registry.hooks import CheckType
+from registry.plugins.guards import GuardedTransform
 
 _DEFAULTS = CheckDefinition()
 
@@ -16,30 +26,18 @@ def service_body(
     service: ServiceDefinition, check_types: Iterable[CheckType] = ()
 ) -> dict[str, Any]:
     """Return the request body for this service; fields with default values are omitted."""
-    body: dict[str, Any] = {
-        "ID": service.id,
-        "Name": service.name,
-        "Kind": service.kind,
-        "Tags": list(service.tags),
-        "Address": service.address,
-        "Port": service.port,
-        "Ports": [
-            {"Name": each.name, "Port": each.port, "Default": each.default}
-            for each in service.ports
-        ],
-        "Meta": service.meta,
-        "TaggedAddresses": {
-            tag: {"Address": each.address, "Port": each.port}
-            for tag, each in service.tagged_addresses.items()
-        },
-        "EnableTagOverride": service.enable_tag_override,
-        "Checks": [check_body(check, check_types) for check in service.checks],
-        "Proxy": service.proxy,
-        "Connect": service.connect,
-    }
-    if service.weights is not None:
-        body["Weights"] = {"Passing": service.weights.passing, "Warning": service.weights.warning}
+    names = [name for name in service.__struct_fields__ if name not in ("token", "checks")]
+    body = {spelled(name): _as_json(getattr(service, name)) for name in names}
+    body["Checks"] = [check_body(check, check_types) for check in service.checks]
     return {name: value for name, value in body.items() if value}
+
+
+def _as_json(value: Any) -> Any:
+    if isinstance(value, Struct):
+        return {spelled(name): item for name, item in asdict(value).items()}
+    if isinstance(value, dict):
+        return {name: _as_json(item) for name, item in value.items()}
+    return [_as_json(item) for item in value] if isinstance(value, tuple) else value
 
 
 def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) -> dict[str, Any]:
@@ -55,3 +53,46 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
     declares = not key or any(kind.key == key and kind.fields for kind in check_types)
     # Without declared fields, the reader stores a plain value as an object with one member.
     return body | (settings if declares or settings.keys() == {key} else {key: settings})
+
+
+def transformed_now(
+    transforms: Iterable[GuardedTransform],
+    service: ServiceDefinition,
+    source: str,
+    check_types: Sequence[CheckType],
+) -> ServiceDefinition:
+    """Return the service after all transforms. Blocks; for use outside the event loop."""
+    for each in transforms:
+        changed = each.now(service_body(service, check_types), source)
+        service = _read(each, service, changed, check_types)
+    return service
+
+
+async def transformed(
+    transforms: Iterable[GuardedTransform],
+    service: ServiceDefinition,
+    source: str,
+    check_types: Sequence[CheckType],
+) -> ServiceDefinition:
+    """Like `transformed_now`, for use on the event loop."""
+    for each in transforms:
+        changed = await each.soon(service_body(service, check_types), source)
+        service = _read(each, service, changed, check_types)
+    return service
+
+
+def _read(
+    transform: GuardedTransform,
+    before: ServiceDefinition,
+    changed: dict[str, Any],
+    check_types: Sequence[CheckType],
+) -> ServiceDefinition:
+    if changed == service_body(before, check_types):
+        return before  # keeps what a body cannot express
+    try:
+        service = read_service(changed, source="http", check_types=check_types)
+        validate_service(service)
+    except ConfigError as problem:
+        transform.refuse(problem)
+        return before
+    return service

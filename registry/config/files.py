@@ -1,8 +1,8 @@
-"""Finds and reads configuration files. Later files override earlier ones."""
+"""Finds, reads and watches the configuration files. Later files override earlier ones."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,9 @@ from registry.config.mistakes import Mistakes
 from registry.errors import ConfigError
 
 Load = Callable[[Path, str], Mapping[str, Any]]
+
+#: Changes within this time count as one edit. The sum of both stays well below a second.
+DEBOUNCE_MS, STEP_MS = 200, 50
 
 
 class ConfigSource(msgspec.Struct, frozen=True):
@@ -28,7 +31,7 @@ class ConfigSource(msgspec.Struct, frozen=True):
         line = line_of(self.text, path) if self.text else None
         return f"{self.name}:{line}" if line else self.name
 
-    def problem(self, problem: ConfigError) -> ConfigError:
+    def located(self, problem: ConfigError) -> ConfigError:
         """Return `problem` with the file and line of its key."""
         if problem.file is not None or problem.field is None:
             return problem
@@ -51,7 +54,7 @@ def read_source(
     found = Mistakes()
     source = ConfigSource(name, text, decode(mapping, found))
     for problem in found.found:
-        mistakes.add(problem, source.problem)
+        mistakes.add(problem, source.located)
     return source
 
 
@@ -63,60 +66,47 @@ def read_paths(
     `formats` maps file suffixes to readers. `config_format` ("json", "hcl" or the suffix of a
     plugin) replaces the suffix of every file. Empty files are ignored.
     """
-    _validate_format(config_format, formats)
+    if config_format and f".{config_format}" not in formats:
+        known = ", ".join(sorted(suffix.lstrip(".") for suffix in formats))
+        reason = f"unknown format {config_format!r}; known: {known}"
+        raise ConfigError(reason, field="config-format")
     for given in paths:
         with mistakes.collect(Unreadable.from_error):
-            for path in find_files([given], config_format, formats):
+            for path in _find_files(given, None if config_format else formats):
                 with mistakes.collect(Unreadable.from_error):
                     if text := _read_text(path):
                         load = formats[f".{config_format}" if config_format else path.suffix]
-                        mapping = load(path, text)
-                        yield read_source(str(path), text, mapping, mistakes)
+                        yield read_source(str(path), text, load(path, text), mistakes)
 
 
-def _validate_format(config_format: str, formats: Mapping[str, Load]) -> None:
-    if config_format and f".{config_format}" not in formats:
-        known = ", ".join(sorted(suffix.lstrip(".") for suffix in formats))
-        raise ConfigError(
-            f"unknown format {config_format!r}; known: {known}", field="config-format"
-        )
-
-
-def find_files(
-    paths: Sequence[str], config_format: str, formats: Mapping[str, Load]
-) -> Iterator[Path]:
-    """Return the files to read for `paths`, in that order."""
-    _validate_format(config_format, formats)
-    for given in paths:
-        if not given:
-            raise ConfigError("the path is empty", field="-config-dir or -config-file")
-        path = Path(given)
-        try:
-            if path.is_dir():
-                yield from _files_in(path, lambda name: bool(config_format) or name in formats)
-                continue
-            missing = not path.exists()
-        except OSError as error:
-            raise ConfigError(_reason(error), file=given) from None
-        except ValueError as error:  # a null byte in the name
-            raise ConfigError(str(error), file=given.replace("\0", "\\0")) from None
-        if missing:
+def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
+    """Yield the file `given`, or the files of that directory. None allows any suffix."""
+    if not given:
+        raise ConfigError("the path is empty", field="-config-dir or -config-file")
+    path = Path(given)
+    try:
+        if path.is_dir():
+            yield from _files_in(path, suffixes)
+            return
+        if not path.exists():
             raise ConfigError("no such file or directory", file=given)
-        if not config_format and path.suffix not in formats:
-            known = " or ".join(sorted(formats))
-            raise ConfigError(
-                f"the file name must end in {known}, or -config-format be given", file=given
-            )
-        yield path
+    except OSError as error:
+        raise ConfigError(_reason(error), file=given) from None
+    except ValueError as error:  # a null byte in the name
+        raise ConfigError(str(error), file=given.replace("\0", "\\0")) from None
+    if suffixes is not None and path.suffix not in suffixes:
+        known = " or ".join(sorted(suffixes))
+        reason = f"the file name must end in {known}, or -config-format be given"
+        raise ConfigError(reason, file=given)
+    yield path
 
 
-def _files_in(directory: Path, is_wanted: Callable[[str], bool]) -> Iterator[Path]:
-    """Return files with a wanted suffix, by name, and broken links, which raise an error when
-    read."""
+def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Path]:
+    """Yield files by name, and broken links, which raise an error when they are read."""
     for path in sorted(directory.iterdir()):
         # Emacs marks a file that is being edited with a broken link.
         is_broken = path.is_symlink() and not path.exists() and not path.name.startswith(".#")
-        if is_wanted(path.suffix) and (path.is_file() or is_broken):
+        if (suffixes is None or path.suffix in suffixes) and (path.is_file() or is_broken):
             yield path
 
 
@@ -134,3 +124,38 @@ def _read_text(path: Path) -> str:
 def _reason(error: OSError) -> str:
     reason = error.strerror or str(error)
     return reason[:1].lower() + reason[1:]
+
+
+async def edits(
+    paths: Sequence[str], suffixes: Callable[[], Collection[str]]
+) -> AsyncIterator[set[str]]:
+    """Yield the file names of each edit in `paths`. Ends at once if there is nothing to watch.
+
+    `suffixes` returns the suffixes of all known formats; a reload may add some. The operating
+    system reports changes (through watchfiles), so nothing polls.
+    """
+    files, directories = _existing(paths)
+    # A file is watched through its directory: editors replace a file instead of writing into it.
+    watched = sorted(directories | {path.parent for path in files})
+    if not watched:
+        return
+    from watchfiles import awatch  # late: an agent serves before it watches its files
+
+    def is_configuration(_change: object, name: str) -> bool:
+        path = Path(name)
+        # Kubernetes swaps all files of a volume by replacing a link whose name starts with "..".
+        return path in files or (
+            path.parent in directories and (path.suffix in suffixes() or path.name.startswith(".."))
+        )
+
+    async for changes in awatch(
+        *watched, watch_filter=is_configuration, debounce=DEBOUNCE_MS, step=STEP_MS, recursive=False
+    ):
+        yield {Path(name).name for _, name in changes}
+
+
+def _existing(paths: Sequence[str]) -> tuple[set[Path], set[Path]]:
+    """Return the files and the directories among `paths`, as absolute paths."""
+    existing = {Path(path).absolute() for path in paths if Path(path).exists()}
+    directories = {path for path in existing if path.is_dir()}
+    return existing - directories, directories

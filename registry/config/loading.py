@@ -9,14 +9,15 @@ merged and the result is validated. A failed load changes nothing.
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.config.address_templates import HostInterfaces
+from registry.config.definition_bodies import service_body, transformed_now
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definition_rules import (
     DefinitionRefused,
@@ -35,37 +36,23 @@ from registry.config.files import (
     read_source,
 )
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
-from registry.config.formats import FORMATS, load_hcl
+from registry.config.formats import FORMATS, load_hcl, load_json
 from registry.config.host import validate_host
 from registry.config.keys import KeyProblem
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.mistakes import Mistakes
 from registry.config.settling import HostFacts, settle
-from registry.config.transforms import transformed_now
 from registry.config.unsupported import keys_without_effect, refused_keys
 from registry.config.values import DEV, AgentConfig
 from registry.errors import ConfigError
-from registry.hooks import CheckType, DefinitionSource, WatchHandler
-from registry.plugins.guards import GuardedTransform
+from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
-
-T = TypeVar("T")
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"
 
 #: Used to validate definitions if the agent's own keys are invalid; it allows all definitions.
 _ANY_DEFINITION = AgentConfig(enable_script_checks=True, enable_local_script_checks=True)
-
-
-class ConfigurationHooks(Protocol):
-    """What the plugins contribute to loading."""
-
-    def definition_sources(self) -> Iterable[DefinitionSource]: ...
-    def check_types(self) -> Iterable[CheckType]: ...
-    def watch_handlers(self) -> Iterable[WatchHandler]: ...
-    def service_transforms(self) -> Sequence[GuardedTransform]: ...
-    def validated_settings(self, given: Mapping[str, Any]) -> dict[str, msgspec.Struct]: ...
 
 
 class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,7 +66,8 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[ServiceDefinition, ...] = ()
     checks: tuple[CheckDefinition, ...] = ()
     watches: tuple[WatchDefinition, ...] = ()
-    warnings: tuple[str, ...] = ()
+    key_warnings: tuple[str, ...] = ()
+    definition_warnings: tuple[str, ...] = ()
     sources: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
     ignored: dict[str, Any] = msgspec.field(default_factory=dict)
@@ -87,13 +75,16 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     service_files: dict[str, str] = msgspec.field(default_factory=dict)
     #: Settings by plugin, each of the type that the plugin declares.
     plugin_settings: dict[str, msgspec.Struct] = msgspec.field(default_factory=dict)
+    #: What the sources say besides definitions. While it stays the same, `config` does too.
+    keys_text: str = ""
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        return self.key_warnings + self.definition_warnings
 
 
 def load_config(
-    arguments: Sequence[str],
-    plugins: ConfigurationHooks | None = None,
-    *,
-    host: HostFacts | None = None,
+    arguments: Sequence[str], plugins: Plugins | None = None, *, host: HostFacts | None = None
 ) -> LoadedConfig:
     """Return the configuration for the arguments after `registry agent`.
 
@@ -104,7 +95,7 @@ def load_config(
 
 
 def load_flags(
-    flags: AgentFlags, plugins: ConfigurationHooks | None = None, *, host: HostFacts | None = None
+    flags: AgentFlags, plugins: Plugins | None = None, *, host: HostFacts | None = None
 ) -> LoadedConfig:
     """Like `load_config`, for flags that were parsed before the plugins were loaded.
 
@@ -115,36 +106,64 @@ def load_flags(
     config, warnings = _ANY_DEFINITION, list[str]()
     # The unreadable file may contain keys that the rules would report as missing.
     if not any(isinstance(problem, Unreadable) for problem in mistakes.found):
-        config, warnings = _settled(sources, flags, host or this_host(), mistakes)
+        host = host or HostFacts(socket.gethostname(), HostInterfaces())
+        config, warnings = _settled(sources, flags, host, mistakes)
     plugin_settings: dict[str, msgspec.Struct] = {}
-    with mistakes.collect():
-        plugin_settings = with_source(sources, _plugin_settings, config, plugins)
-    definitions = _Definitions(config, plugins, mistakes)
-    for source in sources:
-        definitions.take(source)
-    mistakes.raise_any()
-    return LoadedConfig(
+    try:
+        plugin_settings = plugins.validated_settings(config.plugins.settings) if plugins else {}
+    except ConfigError as problem:
+        mistakes.add(_located(sources, KeyProblem(problem.field or "plugins", str(problem))))
+    loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
-        services=tuple(definitions.services.values()),
-        checks=tuple(definitions.checks.values()),
-        watches=tuple(definitions.watches),
-        warnings=(*warnings, *definitions.warnings),
-        sources=tuple(source.name for source in sources if source.text and _is_file(source)),
+        key_warnings=tuple(warnings),
         paths=flags.paths,
-        ignored={
-            path: value for source in sources for path, value in source.decoded.ignored.items()
-        },
-        service_files=definitions.service_files,
+        ignored={path: value for each in sources for path, value in each.decoded.ignored.items()},
         plugin_settings=plugin_settings,
+        keys_text=_keys_text(sources),
     )
+    return _Definitions(loaded, plugins).read(sources, mistakes)
 
 
-def file_formats(plugins: ConfigurationHooks | None) -> dict[str, Load]:
+def reload_definitions(
+    loaded: LoadedConfig, flags: AgentFlags, plugins: Plugins | None = None
+) -> LoadedConfig | None:
+    """Return `loaded` with the definitions that the files have now, and the same `config`.
+
+    Returns None if any other key has changed or is wrong; that needs `load_flags`. Raises
+    `ConfigError` for wrong definitions.
+    """
+    mistakes = Mistakes()
+    sources = list(_sources(flags, file_formats(plugins), mistakes))
+    if mistakes.found or _keys_text(sources) != loaded.keys_text:
+        return None
+    return _Definitions(loaded, plugins).read(sources, mistakes)
+
+
+def read_service_bodies(
+    path: Path, text: str, plugins: Plugins | None = None
+) -> list[dict[str, Any]]:
+    """Return each service of one file as a body of `PUT /v1/agent/service/register`, in order.
+
+    Raises `ConfigError` that names file, line and key.
+    """
+    load = file_formats(plugins).get(path.suffix.lower(), load_json)
+    mistakes = Mistakes()
+    source = read_source(str(path), text, load(path, text), mistakes)
+    mistakes.raise_any()
+    types = plugins.check_types() if plugins else []
+    try:
+        return [
+            service_body(read_service(given, source="file", where=where, check_types=types), types)
+            for where, given in source.decoded.definitions["services"]
+        ]
+    except KeyProblem as problem:
+        raise source.located(problem) from None
+
+
+def file_formats(plugins: Plugins | None) -> dict[str, Load]:
     """Return file readers by suffix, built-in ones and those of plugins."""
-    formats: dict[str, Load] = dict(FORMATS)
-    if plugins:
-        formats |= {entry.suffix: entry.load for entry in plugins.definition_sources()}
-    return formats
+    of_plugins = plugins.definition_sources() if plugins else []
+    return FORMATS | {entry.suffix: entry.load for entry in of_plugins}
 
 
 def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -> PluginSelection:
@@ -162,57 +181,6 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
     return overlaid(PluginSelection(), section)
 
 
-def selection_of(config: AgentConfig) -> PluginSelection:
-    """Return the plugins that the complete configuration selects."""
-    section = config.plugins
-    return PluginSelection(
-        enable=section.enable,
-        disable=section.disable,
-        require=section.require,
-        order=section.order,
-        settings=section.settings,
-    )
-
-
-def _plugin_settings(
-    config: AgentConfig, plugins: ConfigurationHooks | None
-) -> dict[str, msgspec.Struct]:
-    if plugins is None:
-        return {}
-    try:
-        return plugins.validated_settings(config.plugins.settings)
-    except KeyProblem:
-        raise
-    except ConfigError as problem:
-        raise KeyProblem(problem.field or "plugins", str(problem)) from problem
-
-
-def this_host() -> HostFacts:
-    return HostFacts(socket.gethostname(), HostInterfaces())
-
-
-def with_source(
-    sources: Sequence[ConfigSource], call: Callable[..., T], *arguments: Any, **named: Any
-) -> T:
-    """Return `call(...)`. Each `KeyProblem` that it raises gets the file and line of its key.
-
-    If several sources set the key, this is the last one.
-    """
-    mistakes = Mistakes()
-    try:
-        return call(*arguments, **named)
-    except ConfigError as problem:
-        mistakes.add(problem, lambda each: _located(sources, each))
-    raise mistakes.error
-
-
-def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
-    for source in reversed(sources):
-        if isinstance(problem, KeyProblem) and _mentions(source, problem.field or ""):
-            return source.problem(problem)
-    return problem
-
-
 def _sources(
     flags: AgentFlags, formats: Mapping[str, Load], mistakes: Mistakes
 ) -> Iterator[ConfigSource]:
@@ -225,8 +193,10 @@ def _sources(
     yield read_source(COMMAND_LINE, "", flags.values, mistakes)
 
 
-def _is_file(source: ConfigSource) -> bool:
-    return source.name not in (_DEV, _HCL, COMMAND_LINE)
+def _keys_text(sources: Sequence[ConfigSource]) -> str:
+    """Return the keys of all sources as text, in which `1` and `true` differ."""
+    keys = ((each.name, each.decoded.values, each.decoded.ignored) for each in sources)
+    return repr([(name, values, ignored) for name, values, ignored in keys if values or ignored])
 
 
 def _settled(
@@ -246,82 +216,77 @@ def _settled(
     config = overlaid(_ANY_DEFINITION, {"plugins": values.get("plugins", {})})
     rules = Mistakes()
     with rules.collect():
-        config, more = with_source(sources, settle, values, host=host, dev=flags.dev)
+        config, more = settle(values, host=host, dev=flags.dev)
         warnings += more + keys_without_effect(written, config)
-        with_source(sources, validate_host, config)
-    for problem in refused_keys(written):
-        rules.add(_located(sources, problem))
+        validate_host(config)
     known = {problem.field for problem in mistakes.found}
-    mistakes.found += [problem for problem in rules.found if problem.field not in known]
+    for problem in (*rules.found, *refused_keys(written)):
+        if problem.field not in known:
+            mistakes.add(_located(sources, problem))
     return config, warnings
 
 
-def _mentions(source: ConfigSource, path: str) -> bool:
-    if any(
-        leaf == path or leaf.startswith(f"{path}.")
-        for leaf in (*flattened(source.decoded.values), *source.decoded.ignored)
-    ):
-        return True
-    # The path of a definition contains its position in this file.
-    return any(
-        path == where or path.startswith(f"{where}.")
-        for entries in source.decoded.definitions.values()
-        for where, _ in entries
-    )
+def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
+    """Return `problem` with the file and line of the last source that sets its key."""
+    for source in reversed(sources):
+        leaves = (*flattened(source.decoded.values), *source.decoded.ignored)
+        if any(f"{leaf}.".startswith(f"{problem.field}.") for leaf in leaves):
+            return source.located(problem)
+    return problem
 
 
 class _Definitions:
-    """The validated definitions of all sources. If two have the same id, the later wins, with a
-    warning."""
+    """Reads the definitions of all sources. Of two with one id the later wins, with a warning."""
 
-    def __init__(
-        self, config: AgentConfig, plugins: ConfigurationHooks | None, mistakes: Mistakes
-    ) -> None:
-        self._config = config
-        self._mistakes = mistakes
-        self._check_types = list(plugins.check_types()) if plugins else []
-        self._transforms = plugins.service_transforms() if plugins else ()
+    def __init__(self, loaded: LoadedConfig, plugins: Plugins | None) -> None:
+        self._loaded = loaded
+        self._check_types = plugins.check_types() if plugins else []
+        self._transforms = plugins.service_transforms() if plugins else []
         self._handlers = [kind.key for kind in plugins.watch_handlers()] if plugins else []
         self._origins: dict[tuple[str, str], str] = {}
-        self.services: dict[str, ServiceDefinition] = {}
-        self.service_files: dict[str, str] = {}
-        self.checks: dict[str, CheckDefinition] = {}
-        self.watches: list[WatchDefinition] = []
-        self.warnings: list[str] = []
+        self._services: dict[str, ServiceDefinition] = {}
+        self._service_files: dict[str, str] = {}
+        self._checks: dict[str, CheckDefinition] = {}
+        self._watches: list[WatchDefinition] = []
+        self._warnings: list[str] = []
 
-    def take(self, source: ConfigSource) -> None:
-        read: Mapping[str, Any] = {
-            "services": self._service,
-            "checks": self._check,
-            "watches": self._watch,
-        }
+    def read(self, sources: Sequence[ConfigSource], mistakes: Mistakes) -> LoadedConfig:
+        """Return the configuration with these definitions, or raise all `mistakes`, old and new."""
+        for source in sources:
+            self._add(source, mistakes)
+        mistakes.raise_any()
+        return replace(
+            self._loaded,
+            services=tuple(self._services.values()),
+            checks=tuple(self._checks.values()),
+            watches=tuple(self._watches),
+            definition_warnings=tuple(self._warnings),
+            sources=tuple(each.name for each in sources if each.text and each.name != _HCL),
+            service_files=self._service_files,
+        )
+
+    def _add(self, source: ConfigSource, mistakes: Mistakes) -> None:
+        add = {"services": self._service, "checks": self._check, "watches": self._watch}
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:
-                with self._mistakes.collect():
+                with mistakes.collect(source.located):
                     try:
-                        with_source([source], read[kind], source, where, mapping)
+                        add[kind](source, where, mapping)
                     except DefinitionRefused as refused:
-                        raise ConfigError(
-                            refused.reason, file=source.locate(where), field=where
-                        ) from None
+                        raise KeyProblem(where, f"{where}: {refused.reason}") from None
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         service = read_service(mapping, source="file", where=where, check_types=self._check_types)
         validate_service(service)
-        service = transformed_now(self._transforms, service, "file", self._check_types)
-        place = source.locate(where)
-        service = replace(
-            service,
-            checks=tuple(
-                self._settled_check(check, f"{place}: check of service {service.name!r}")
-                for check in service.checks
-            ),
-        )
-        self.warnings += [f"{place}: {line}" for line in service_warnings(service)]
-        service_id = service.id or service.name
+        if self._transforms:
+            service = transformed_now(self._transforms, service, "file", self._check_types)
+        service_id, place = service.id or service.name, source.locate(where)
+        name = f"{place}: check of service {service.name!r}"
+        checks = tuple(self._settled_check(check, name) for check in service.checks)
+        self._warnings += [f"{place}: {line}" for line in service_warnings(service)]
         self._warn_if_replaced("service", service_id, place)
-        self.services[service_id] = service
-        self.service_files[service_id] = source.name
+        self._services[service_id] = replace(service, checks=checks)
+        self._service_files[service_id] = source.name
 
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         check = read_check(mapping, source="file", where=where, check_types=self._check_types)
@@ -330,24 +295,24 @@ class _Definitions:
         validate_check(check)
         check_id, place = check.id or check.name, source.locate(where)
         self._warn_if_replaced("check", check_id, place)
-        self.checks[check_id] = self._settled_check(check, f"{place}: check {check_id!r}")
+        self._checks[check_id] = self._settled_check(check, f"{place}: check {check_id!r}")
 
     def _watch(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
-        self.watches.append(read_watch(mapping, where=where, handlers=self._handlers))
+        self._watches.append(read_watch(mapping, where=where, handlers=self._handlers))
 
     def _settled_check(self, check: CheckDefinition, name: str) -> CheckDefinition:
         validate_script_permission(
             check,
             source="file",
-            enable_script_checks=self._config.enable_script_checks,
-            enable_local_script_checks=self._config.enable_local_script_checks,
+            enable_script_checks=self._loaded.config.enable_script_checks,
+            enable_local_script_checks=self._loaded.config.enable_local_script_checks,
         )
         check, warnings = with_minimums(check, name)
-        self.warnings += warnings
+        self._warnings += warnings
         return check
 
     def _warn_if_replaced(self, kind: Literal["service", "check"], name: str, place: str) -> None:
         earlier = self._origins.get((kind, name))
         if earlier:
-            self.warnings.append(f"{place}: {kind} {name!r} replaces the one of {earlier}")
+            self._warnings.append(f"{place}: {kind} {name!r} replaces the one of {earlier}")
         self._origins[kind, name] = place

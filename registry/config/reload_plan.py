@@ -99,8 +99,9 @@ def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
         *_definitions("service", _services(old.services), _services(new.services)),
         *_definitions("check", _checks(old.checks), _checks(new.checks)),
         *_definitions("watch", _watches(old.watches), _watches(new.watches)),
-        *_keys(old, new),
     ]
+    if (old.config, old.ignored) != (new.config, new.ignored):
+        items += _keys(old, new)
     return ReloadReport(tuple(items), new.warnings)
 
 

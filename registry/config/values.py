@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from registry.plugins.settings import PluginSelection
 from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
 
@@ -207,16 +208,6 @@ class Timing(_Keys, frozen=True):
     server: ServerTiming = ServerTiming()
 
 
-class PluginsSection(_Keys, frozen=True):
-    """Enabled plugins, their order and their settings (`registry.plugins.settings`)."""
-
-    enable: tuple[str, ...] = ()  # (): all
-    disable: tuple[str, ...] = ()
-    require: tuple[str, ...] = ()  # the agent does not start without them
-    order: tuple[str, ...] = ()
-    settings: dict[str, Any] = msgspec.field(default_factory=dict)
-
-
 class AgentConfig(_Keys, frozen=True):
     """The whole configuration, except definitions of services, checks and watches."""
 
@@ -338,7 +329,7 @@ class AgentConfig(_Keys, frozen=True):
     dev_mode: bool = False  # -dev
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
     plugin_dirs: tuple[str, ...] = ()  # -plugin-dir
-    plugins: PluginsSection = PluginsSection()
+    plugins: PluginSelection = PluginSelection()
 
     @property
     def engine_name(self) -> str:

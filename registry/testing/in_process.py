@@ -23,7 +23,7 @@ import httpx
 from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.config.flags import parse_agent_flags
-from registry.config.loading import load_flags, selection_of
+from registry.config.loading import load_flags
 from registry.dns import DnsServer
 from registry.http.server import HttpServer
 from registry.http.shapes.change_data import show_record
@@ -95,7 +95,7 @@ async def agent_in_process(
         for name, plugin in (plugins or {}).items():
             loaded_plugins.add(name, plugin, source="test")
         loaded = load_flags(flags, loaded_plugins)
-        loaded_plugins.narrow(selection_of(loaded.config))
+        loaded_plugins.narrow(loaded.config.plugins)
         loaded_plugins.configure(loaded.plugin_settings)
         node = AgentNode(
             loaded,

@@ -14,7 +14,7 @@ from registry.agent.services import complete_service
 from registry.agent.watches.plan import validate_watch
 from registry.agent.watches.runner import MESH_TYPES, make_handler
 from registry.config.flags import AgentFlags
-from registry.config.loading import LoadedConfig, load_flags, plugin_selection, selection_of
+from registry.config.loading import LoadedConfig, load_flags, plugin_selection
 from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 
@@ -31,7 +31,7 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     from starting, as far as this can be checked without opening ports and stores.
     """
     loaded = load_flags(flags, plugins)
-    plugins.narrow(selection_of(loaded.config))
+    plugins.narrow(loaded.config.plugins)
     plugins.configure(loaded.plugin_settings)
     mistakes = start_problems(loaded.config)
     with mistakes.collect():

@@ -88,7 +88,7 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
 
 
 def _bodies_of(path: Path, plugins: Plugins) -> list[dict[str, Any]]:
-    from registry.config.service_bodies import read_service_bodies
+    from registry.config.loading import read_service_bodies
 
     try:
         return read_service_bodies(path, path.read_text(encoding="utf-8"), plugins)

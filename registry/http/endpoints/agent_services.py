@@ -20,10 +20,10 @@ from registry.agent.checks.base import CRITICAL, PASSING, WARNING
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.agent.services import is_maintenance_id
+from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import DefinitionRefused, service_warnings, validate_service
 from registry.config.definitions import ServiceDefinition
-from registry.config.transforms import transformed
 from registry.errors import ConfigError
 from registry.http.api import (
     ApiRequest,

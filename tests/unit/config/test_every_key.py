@@ -24,7 +24,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
 from registry.config.flags import AgentFlags
 from registry.config.key_table import KEYS, OWN_KEYS, REFUSED, Key
-from registry.config.loading import LoadedConfig, load_flags, selection_of
+from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
 from registry.config.settling import HostFacts
 from registry.config.unsupported import REFUSED as REFUSED_KEYS
@@ -193,7 +193,7 @@ def parts(loaded: LoadedConfig) -> dict[str, Any]:
         "rpc": network_settings(config, "id"),
         "dns": (Rules.from_config(config), config.listen_addresses("dns"), config.ports.dns),
         "http": (configured_listeners(config), serves_ui(config)),
-        "plugins": selection_of(config),
+        "plugins": config.plugins,
         "storage": config.engine_name,
     }
 

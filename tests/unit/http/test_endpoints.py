@@ -20,7 +20,6 @@ from registry.config.values import (
     Acl,
     AgentConfig,
     HttpConfig,
-    PluginsSection,
     Telemetry,
     Tokens,
 )
@@ -31,6 +30,7 @@ from registry.http.limits import Deadlines
 from registry.http.server import HttpServer
 from registry.http.shapes.debug_config import shown_config
 from registry.plugins import Plugins
+from registry.plugins.settings import PluginSelection
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall, FactsCall, ServerFacts
 from registry.state import kv
@@ -164,7 +164,7 @@ async def test_settings_of_plugins_are_shown_without_secrets(serve: Any) -> None
     plugins.add("mine", WithSettings())
     given = {"mine": {"code": "1234"}, "gone": {"token": "5678", "n": 1}}
     plugins.configure(plugins.validated_settings({"mine": given["mine"]}))
-    section = PluginsSection(settings=given)
+    section = PluginSelection(settings=given)
     config = AgentConfig(node_name="node1", plugins=section)
     async with session_of(await serve(config=config, plugins=plugins)) as session:
         shown = (await session.get("/v1/agent/self")).json()
