@@ -106,6 +106,14 @@ class Flag(NamedTuple):
         return self.convert is boolean
 
 
+def switch(name: str, about: str, *, default: bool = False) -> Flag:
+    return Flag(name, about, boolean, default)
+
+
+def pairs_flag(name: str, about: str, *, metavar: str = "key=value") -> Flag:
+    return Flag(name, about, pair, repeat=True, metavar=metavar)
+
+
 class ParsedFlags:
     """Values by flag name, for every flag of the table. Unset flags have their default, or `[]`."""
 

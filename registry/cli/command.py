@@ -2,23 +2,39 @@
 
 from __future__ import annotations
 
-import io
-import os
+import inspect
 import re
-import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
-from types import FrameType
 from typing import Any
 
 from registry.client import Client, Settings
-from registry.errors import ConfigError, RegistryError
-from registry.goflags import Flag, ParsedFlags, boolean, help_text
+from registry.errors import RegistryError
+from registry.goflags import Flag, ParsedFlags, help_text, switch
 
 PROGRAM = "registry"
+
+#: The start of the message if the agent does not answer a read.
+QUERY_FAILED = f"Error querying {PROGRAM} agent"
+
+
+def duration(value: str) -> int:
+    """Parse a flag value such as `2s` (in `-wait=2s`) to nanoseconds."""
+    from registry.values.durations import parse_duration
+
+    try:
+        return parse_duration(value)
+    except ValueError:
+        raise ValueError("parse error") from None
+
+
+def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:
+    """A flag whose value is in nanoseconds."""
+    return Flag(name, about, duration, round(default_s * 1e9), metavar="duration")
+
 
 CLIENT_FLAGS = (
     Flag(
@@ -43,11 +59,8 @@ CLIENT_FLAGS = (
 
 SERVER_FLAGS = (
     Flag("datacenter", "Datacenter to ask; default: the agent's own.", default=""),
-    Flag(
-        "stale",
-        "Let any server answer, even one that has lost its leader; the answer may be old.",
-        boolean,
-        default=False,
+    switch(
+        "stale", "Let any server answer, even one that has lost its leader; the answer may be old."
     ),
 )
 
@@ -55,27 +68,50 @@ NAMESPACE_FLAG = Flag(
     "namespace", "Sent to the agent, which does not support namespaces.", default=""
 )
 
+#: `CommandSpec.http` -> the HTTP flags of the command.
+_HTTP_FLAGS: dict[str, tuple[Flag, ...]] = {
+    "": (),
+    "client": CLIENT_FLAGS,
+    "server": (*CLIENT_FLAGS, *SERVER_FLAGS, NAMESPACE_FLAG),
+}
+
 
 class CommandError(Exception):
-    """Ends the command: `text` is printed on standard error, `status` is the exit status."""
-
-    def __init__(self, text: str, status: int = 1) -> None:
-        self.text, self.status = text, status
-        super().__init__(text)
+    """Ends the command with status 1. The message is printed on standard error."""
 
 
 class UsageError(CommandError):
     """A `CommandError` after which the command's help is printed."""
 
 
+@contextmanager
+def fails_as(failure: str) -> Iterator[None]:
+    """End the command with the message `failure: reason` if the block raises a `RegistryError`."""
+    try:
+        yield
+    except RegistryError as problem:
+        raise CommandError(f"{failure}: {problem}") from problem
+
+
+@contextmanager
+def file_fails_as(failure: str, path: str) -> Iterator[None]:
+    """Like `fails_as`, for an `OSError` of the file at `path`."""
+    try:
+        yield
+    except OSError as problem:
+        raise CommandError(f"{failure}: {file_error(path, problem)}") from problem
+
+
+#: Runs a command and returns its exit status; None means 0.
+CommandFunction = Callable[["Invocation"], int | None]
+
+
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
     """One command. `http` selects its HTTP flags: "client", "server" (both sets) or "" (none)."""
 
-    name: str
-    arguments: str  # as in the usage line
-    about: str  # the first line is the summary
-    run: Callable[[Invocation], int | None]
+    usage: str  # "NAME [options] ARGUMENTS"
+    run: CommandFunction
     flags: Sequence[Flag] = ()
     http: str = "server"
     #: The command parses its flags itself: `run` gets all words as arguments.
@@ -89,22 +125,39 @@ class CommandSpec:
     no_client: str = f"Error connecting to {PROGRAM} agent"
 
     @property
+    def name(self) -> str:
+        return self.usage.partition(" [options]")[0]
+
+    @property
     def all_flags(self) -> tuple[Flag, ...]:
-        more: tuple[Flag, ...] = ()
-        if self.http:
-            more += CLIENT_FLAGS
-        if self.http == "server":
-            more += (*SERVER_FLAGS, NAMESPACE_FLAG)
-        return (*self.flags, *more)
+        return (*self.flags, *_HTTP_FLAGS[self.http])
 
     def help(self) -> str:
-        usage = f"{PROGRAM} {self.name} [options] {self.arguments}".rstrip()
+        about = inspect.cleandoc(self.run.__doc__ or "").replace("\n$ ", "\n  ")
         groups = [("Command Options", self.flags)] if self.flags else []
         if self.http:
             groups.append(("HTTP API Options", CLIENT_FLAGS))
         if self.http == "server":
             groups.append(("Server Options", SERVER_FLAGS))
-        return help_text(usage, groups, self.about)
+        return help_text(f"{PROGRAM} {self.usage}", groups, about)
+
+
+#: The commands of the modules that are imported so far, by name.
+DEFINED: dict[str, CommandSpec] = {}
+
+
+def command(usage: str, *flags: Flag, **more: Any) -> Callable[[CommandFunction], CommandFunction]:
+    """Define the decorated function as a command. `more` are further fields of `CommandSpec`.
+
+    The function's docstring is the help text. Lines that start with `$ ` are examples.
+    """
+
+    def define(run: CommandFunction) -> CommandFunction:
+        spec = CommandSpec(usage, run, flags, **more)
+        DEFINED[spec.name] = spec
+        return run
+
+    return define
 
 
 @dataclass
@@ -113,7 +166,7 @@ class Invocation:
 
     command: CommandSpec
     flags: ParsedFlags
-    arguments: list[str] = field(default_factory=list)
+    arguments: list[str]
 
     def __getitem__(self, flag: str) -> Any:
         return self.flags[flag]
@@ -121,78 +174,33 @@ class Invocation:
     @cached_property
     def client(self) -> Client:
         """The client for the agent. Raises `CommandError` if an address or a file is invalid."""
-        server = self.command.http == "server"
-        settings = Settings(
-            address=self["http-addr"],
-            token=self["token"],
-            token_file=self["token-file"],
-            ca_file=self["ca-file"],
-            ca_path=self["ca-path"],
-            client_cert=self["client-cert"],
-            client_key=self["client-key"],
-            tls_server_name=self["tls-server-name"],
-            datacenter=self["datacenter"] if server else "",
-            namespace=self["namespace"] if server else "",
-            stale=self["stale"] if server else False,
-        )
-        try:
-            return Client(settings)
-        except ConfigError as problem:
-            raise CommandError(f"{self.command.no_client}: {problem}") from problem
+        # The fields of `Settings` are named like the flags, except for the address.
+        flags = _HTTP_FLAGS[self.command.http]
+        fields = {flag.name.replace("-", "_"): self[flag.name] for flag in flags}
+        address = fields.pop("http_addr")
+        with fails_as(self.command.no_client):
+            return Client(Settings(address, **fields))
 
-    def agent_facts(self) -> dict[str, Any]:
+    def agent_facts(self, failure: str = QUERY_FAILED) -> Any:
         """Return what the agent reports about itself. Also shows that the agent can be reached."""
-        try:
-            facts: dict[str, Any] = self.client.get("/v1/agent/self").json()
-        except RegistryError as problem:
-            raise CommandError(f"Error querying {PROGRAM} agent: {problem}") from problem
-        return facts
+        with fails_as(failure):
+            return self.client.get("/v1/agent/self").json()
 
+    def validate_argument_count(self, count_max: int) -> None:
+        if (count := len(self.arguments)) > count_max:
+            raise CommandError(f"Too many arguments (expected {count_max}, got {count})")
 
-def write_utf8() -> None:
-    """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(encoding="utf-8", errors="surrogateescape")
+    def only_argument(self, name: str) -> str:
+        """Return the only argument. Raises `CommandError` if there is none or more."""
+        self.validate_argument_count(1)
+        if not self.arguments:
+            raise CommandError(f"Missing {name} argument")
+        return self.arguments[0]
 
-
-def say(text: str) -> None:
-    print(text)
-
-
-def say_now(text: str) -> None:
-    """Print and flush, so that a program reading a pipe sees the line at once."""
-    print(text, flush=True)
-
-
-def say_outline(text: str) -> None:
-    """Print what the command is doing, as opposed to its results."""
-    say_now(f"==> {text}")
-
-
-def say_bytes(data: bytes) -> None:
-    """Print a value unchanged, followed by a line end. It need not be text."""
-    sys.stdout.flush()
-    sys.stdout.buffer.write(data + b"\n")
-    sys.stdout.buffer.flush()
-
-
-def warn(text: str) -> None:
-    """Print a message on standard error; in red on a terminal, unless NO_COLOR is set."""
-    if sys.stderr.isatty() and "NO_COLOR" not in os.environ:
-        text = f"\033[31m{text}\033[0m"
-    print(text, file=sys.stderr)
-
-
-def table(rows: Sequence[Sequence[str]], *, gap: int = 2) -> str:
-    """Format rows as aligned columns, without spaces at line ends."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join(
-        (" " * gap)
-        .join(cell.ljust(width) for cell, width in zip(row, widths, strict=True))
-        .rstrip()
-        for row in rows
-    )
+    def explain(self, step: str) -> None:
+        """Print a step of the command, if -verbose is set."""
+        if self["verbose"]:
+            print(step, flush=True)
 
 
 def read_data(argument: str) -> bytes:
@@ -201,97 +209,18 @@ def read_data(argument: str) -> bytes:
     Raises `CommandError` if the file cannot be read.
     """
     if argument.startswith("@"):
-        return read_file(argument[1:])
+        path = argument[1:]
+        with file_fails_as("Error! Failed to read file", path), open(path, "rb") as file:
+            return file.read()
     if argument == "-":
         return sys.stdin.buffer.read()
     return argument.encode("utf-8", "surrogateescape")
-
-
-def read_file(path: str) -> bytes:
-    try:
-        with open(path, "rb") as file:
-            return file.read()
-    except OSError as problem:
-        reason = file_error(path, problem)
-        raise CommandError(f"Error! Failed to read file: {reason}") from problem
 
 
 def file_error(path: str, problem: OSError) -> str:
     """Why a file cannot be read, in the wording that existing scripts expect."""
     verb = "read" if isinstance(problem, IsADirectoryError) else "open"
     return f"{verb} {path}: {(problem.strerror or str(problem)).lower()}"
-
-
-@contextmanager
-def handled_by(
-    handler: Callable[[int, FrameType | None], Any] | signal.Handlers, *numbers: signal.Signals
-) -> Iterator[None]:
-    """Use `handler` for these signals inside the `with` block."""
-    before = [(number, signal.signal(number, handler)) for number in numbers]
-    try:
-        yield
-    finally:
-        for number, previous in before:
-            signal.signal(number, previous)
-
-
-#: A dropped interrupt is raised again after this time.
-_AGAIN_S = 0.01
-
-
-@contextmanager
-def ended_by_signals() -> Iterator[None]:
-    """Treat SIGTERM like SIGINT, as a `KeyboardInterrupt`, and make sure that none is lost.
-
-    If a signal arrives while Python finalizes an object, Python drops the exception. The interrupt
-    is then raised again a moment later.
-    """
-
-    def dropped(what: Any) -> None:
-        if what.exc_type is KeyboardInterrupt:
-            signal.setitimer(signal.ITIMER_REAL, _AGAIN_S)
-        else:
-            report(what)
-
-    report, sys.unraisablehook = sys.unraisablehook, dropped
-    try:
-        with handled_by(signal.default_int_handler, signal.SIGTERM, signal.SIGALRM):
-            try:
-                yield
-            finally:
-                signal.setitimer(signal.ITIMER_REAL, 0)
-    finally:
-        sys.unraisablehook = report
-
-
-def start_error(words: Sequence[str], problem: OSError) -> str:
-    """Why a program cannot be started, in the wording that existing scripts expect."""
-    if "/" not in words[0] and isinstance(problem, FileNotFoundError):
-        return f'exec: "{words[0]}": executable file not found in $PATH'
-    return f"fork/exec {words[0]}: {(problem.strerror or str(problem)).lower()}"
-
-
-def exit_text(status: int) -> str:
-    """How a failed program ended. A negative status is the number of a signal."""
-    if status >= 0:
-        return f"exit status {status}"
-    return f"signal: {signal.strsignal(-status) or -status}".lower()
-
-
-def only_argument(call: Invocation, name: str) -> str:
-    """Return the only argument of the command. Raises `CommandError` if there is none or more."""
-    match call.arguments:
-        case []:
-            raise CommandError(f"Missing {name} argument")
-        case [argument]:
-            return argument
-    raise CommandError(f"Too many arguments (expected 1, got {len(call.arguments)})")
-
-
-def validate_no_arguments(call: Invocation) -> None:
-    """Raise `CommandError` if there are any arguments."""
-    if call.arguments:
-        raise CommandError(f"Too many arguments (expected 0, got {len(call.arguments)})")
 
 
 def validate_pattern(pattern: str, what: str) -> None:
@@ -302,13 +231,3 @@ def validate_pattern(pattern: str, what: str) -> None:
         raise CommandError(
             f"Failed to compile {what} regexp: error parsing regexp: {problem}"
         ) from problem
-
-
-def duration(value: str) -> int:
-    """Parse a flag value such as `2s` (in `-wait=2s`) to nanoseconds."""
-    from registry.values.durations import parse_duration
-
-    try:
-        return parse_duration(value)
-    except ValueError:
-        raise ValueError("parse error") from None

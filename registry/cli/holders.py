@@ -12,12 +12,16 @@ from __future__ import annotations
 import base64
 import json
 import posixpath
+import threading
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
+from registry.cli.command import fails_as
 from registry.client import Client, Response, key_path
-from registry.errors import Rejected
+from registry.errors import RegistryError, Rejected
 
 LOCK_FLAGS = 3304740253564472344
 SEMAPHORE_FLAGS = 16210313421097356768
@@ -28,6 +32,33 @@ WAIT_SECONDS = 15.0
 DELAY_SECONDS = 1.0
 #: How much longer than its wait an answer may take.
 SLACK_SECONDS = 10.0
+
+SESSION_TTL_SECONDS = 15
+
+
+@contextmanager
+def live_session(client: Client, fields: dict[str, Any], failure: str) -> Iterator[str]:
+    """Create a session, renew it during the block, then destroy it. Yields its id.
+
+    Raises `CommandError` that starts with `failure`. A lost session shows only at its keys.
+    """
+    body = {**fields, "TTL": f"{SESSION_TTL_SECONDS}s"}
+    with fails_as(failure):
+        session_id = str(client.put("/v1/session/create", json_body=body).json()["ID"])
+    over = threading.Event()
+
+    def renew() -> None:
+        while not over.wait(SESSION_TTL_SECONDS / 3):
+            with suppress(RegistryError):
+                client.put(f"/v1/session/renew/{session_id}", timeout=SESSION_TTL_SECONDS / 3)
+
+    threading.Thread(target=renew, daemon=True).start()
+    try:
+        yield session_id
+    finally:
+        over.set()
+        with suppress(RegistryError):
+            client.put(f"/v1/session/destroy/{session_id}", timeout=SESSION_TTL_SECONDS)
 
 
 class Holder(ABC):
@@ -53,14 +84,18 @@ class Holder(ABC):
     def clean_up(self) -> bool:
         """Delete the key. Returns False if another client uses it."""
 
-    def _read(self, path: str, index: int, wait_s: float, **more: Any) -> Response:
-        parameters = {"index": index or None, "wait": f"{max(1, int(wait_s * 1000))}ms", **more}
+    def _read(self, key: str, index: int, wait_s: float, *, recurse: bool = False) -> Response:
+        wait = f"{max(1, int(wait_s * 1000))}ms"
         return self._client.get(
-            key_path("/v1/kv", path),
-            parameters,
+            key_path("/v1/kv", key),
+            {"index": index or None, "wait": wait, "consistent": True, "recurse": recurse},
             accept=(200, 404),
             timeout=wait_s + wait_s / 16 + SLACK_SECONDS,
         )
+
+    def _delete(self, entry: dict[str, Any]) -> bool:
+        path = key_path("/v1/kv", self.key)
+        return bool(self._client.delete(path, {"cas": entry["ModifyIndex"]}).json())
 
     def _write(self, key: str, parameters: dict[str, Any], body: bytes = b"") -> bool:
         return bool(self._client.put(key_path("/v1/kv", key), parameters, body=body).json())
@@ -85,12 +120,10 @@ class LockHolder(Holder):
     def acquire(self, timeout_s: float | None) -> bool:
         deadline, index = Deadline(timeout_s), 0
         while True:
-            left = deadline.left()
-            found = self._read(self.key, index, left, consistent=True)
-            entry = _first(found)
-            if entry is not None and entry["Flags"] != LOCK_FLAGS:
+            entry, index = self._entry(index, deadline.left())
+            if entry and entry["Flags"] != LOCK_FLAGS:
                 raise Rejected("Existing key does not match lock use")
-            owner = entry.get("Session") if entry else None
+            owner = entry.get("Session")
             if owner == self._session_id:
                 return True
             if not owner:
@@ -98,31 +131,34 @@ class LockHolder(Holder):
                     return True
                 # Another client was faster, or the lock delay is running. Only the first has an
                 # owner to wait for.
-                found = self._read(self.key, 0, WAIT_SECONDS, consistent=True)
-                owner = (_first(found) or {}).get("Session")
-                if not owner:
+                entry, index = self._entry()
+                if not entry.get("Session"):
                     time.sleep(min(DELAY_SECONDS, deadline.left()))
+                    index = 0
             if not deadline.left():
                 return False
-            index = found.index if owner else 0
+
+    def _entry(self, index: int = 0, wait_s: float = WAIT_SECONDS) -> tuple[dict[str, Any], int]:
+        """Read the entry of the lock ({} if it does not exist), and the index of the read."""
+        found = self._read(self.key, index, wait_s)
+        return found.json()[0] if found.status == 200 else {}, found.index
 
     def still_held(self, index: int) -> tuple[bool, int]:
-        found = self._read(self.key, index, WAIT_SECONDS, consistent=True)
-        entry = _first(found)
-        return entry is not None and entry.get("Session") == self._session_id, found.index
+        entry, index = self._entry(index)
+        return entry.get("Session") == self._session_id, index
 
     def release(self) -> None:
-        entry = _first(self._read(self.key, 0, WAIT_SECONDS, consistent=True))
-        if entry is not None and entry.get("Session") == self._session_id:
+        entry, _ = self._entry()
+        if entry.get("Session") == self._session_id:
             self._write(self.key, {"release": self._session_id, "flags": LOCK_FLAGS})
 
     def clean_up(self) -> bool:
-        entry = _first(self._read(self.key, 0, WAIT_SECONDS, consistent=True))
-        if entry is None:
+        entry, _ = self._entry()
+        if not entry:
             return True
         if entry["Flags"] != LOCK_FLAGS or entry.get("Session"):
             return False
-        return _delete(self._client, self.key, entry)
+        return self._delete(entry)
 
 
 class SemaphoreHolder(Holder):
@@ -139,37 +175,31 @@ class SemaphoreHolder(Holder):
             raise Rejected("failed to make contender entry")
         deadline, index = Deadline(timeout_s), 0
         while True:
-            found = self._entries(index, deadline.left())
-            entry, holders = self._holders(found.json() or [])
+            entry, holders, index = self._state(index, deadline.left())
             if self._session_id in holders:
                 return True
             if len(holders) < self._limit:
                 if self._write_holders(entry, [*holders, self._session_id]):
                     return True
                 index = 0  # another client was faster: read again
-            else:
-                index = found.index
             if not deadline.left():
                 return False
 
-    def _entries(self, index: int, wait_s: float) -> Response:
-        return self._read(
-            f"{posixpath.dirname(self.key)}/", index, wait_s, recurse=True, consistent=True
-        )
-
-    def _holders(self, entries: list[dict[str, Any]]) -> tuple[dict[str, Any] | None, list[str]]:
-        """The entry of the semaphore (None if it does not exist yet), and its live holders."""
+    def _state(self, index: int = 0, wait_s: float = WAIT_SECONDS) -> tuple[Any, list[str], int]:
+        """Read the semaphore's entry (None if it is missing), its live holders and the index."""
+        found = self._read(f"{posixpath.dirname(self.key)}/", index, wait_s, recurse=True)
+        entries = found.json() or []
         by_key = {entry["Key"]: entry for entry in entries}
         entry = by_key.get(self.key)
         if entry is None:
-            return None, []
+            return None, [], found.index
         if entry["Flags"] != SEMAPHORE_FLAGS:
             raise Rejected("Existing key does not match semaphore use")
         limit, holders = _decode_holders(entry)
         if limit and limit != self._limit:
             raise Rejected(f"semaphore limit conflict (lock: {limit}, local: {self._limit})")
         alive = {each["Session"] for each in entries if each.get("Session")}
-        return entry, [holder for holder in holders if holder in alive]
+        return entry, [holder for holder in holders if holder in alive], found.index
 
     def _write_holders(self, entry: dict[str, Any] | None, holders: list[str]) -> bool:
         value = {"Limit": self._limit, "Holders": dict.fromkeys(sorted(holders), True)}
@@ -177,13 +207,12 @@ class SemaphoreHolder(Holder):
         return self._write(self.key, parameters, json.dumps(value).encode())
 
     def still_held(self, index: int) -> tuple[bool, int]:
-        found = self._entries(index, WAIT_SECONDS)
-        _, holders = self._holders(found.json() or [])
-        return self._session_id in holders, found.index
+        _, holders, index = self._state(index)
+        return self._session_id in holders, index
 
     def release(self) -> None:
         while True:
-            entry, holders = self._holders(self._entries(0, WAIT_SECONDS).json() or [])
+            entry, holders, _ = self._state()
             if self._session_id not in holders:
                 break
             holders.remove(self._session_id)
@@ -192,26 +221,14 @@ class SemaphoreHolder(Holder):
         self._client.delete(key_path("/v1/kv", self._contender))
 
     def clean_up(self) -> bool:
-        entry, holders = self._holders(self._entries(0, WAIT_SECONDS).json() or [])
+        entry, holders, _ = self._state()
         if entry is None:
             return True
-        return not holders and _delete(self._client, self.key, entry)
+        return not holders and self._delete(entry)
 
 
 def _below(prefix: str, name: str) -> str:
     return posixpath.normpath(posixpath.join(prefix, name))
-
-
-def _first(found: Response) -> dict[str, Any] | None:
-    if found.status == 404:
-        return None
-    entry: dict[str, Any] = found.json()[0]
-    return entry
-
-
-def _delete(client: Client, key: str, entry: dict[str, Any]) -> bool:
-    path = key_path("/v1/kv", key)
-    return bool(client.delete(path, {"cas": entry["ModifyIndex"]}).json())
 
 
 def _decode_holders(entry: dict[str, Any]) -> tuple[int, list[str]]:

@@ -12,15 +12,8 @@ from collections.abc import Container, Sequence
 from importlib import import_module
 from itertools import dropwhile, takewhile
 
-from registry.cli.command import (
-    PROGRAM,
-    CommandError,
-    CommandSpec,
-    Invocation,
-    UsageError,
-    warn,
-    write_utf8,
-)
+from registry.cli.command import DEFINED, PROGRAM, CommandError, CommandSpec, Invocation, UsageError
+from registry.cli.output import warn, write_utf8
 from registry.errors import RegistryError
 from registry.goflags import FlagError, HelpWanted, parse_flags
 
@@ -64,7 +57,7 @@ COMMANDS = {
     "plugins check": ("plugins", "Test plugins without an agent"),
     "plugins info": ("plugins", "Show one plugin of an agent"),
     "plugins list": ("plugins", "List the plugins of an agent"),
-    "plugins new": ("plugins", "Create the package of a new plugin"),
+    "plugins new": ("new_plugin", "Create the package of a new plugin"),
     "reload": ("cluster", "Make an agent read its configuration again"),
     "rtt": ("rtt", "Estimate the round-trip time between two nodes"),
     "services deregister": ("services", "Deregister services from the agent"),
@@ -111,8 +104,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
     except CommandError as problem:
-        warn(problem.text)
-        return problem.status
+        warn(str(problem))
+        return 1
     except RegistryError as problem:
         warn(f"Error: {problem}")
         return 1
@@ -151,7 +144,7 @@ def _dispatch(words: list[str]) -> int:
     if group := longest_name(words, GROUPS):
         return _show_group(group, words[len(group.split()) :])
     if first.startswith("-"):
-        return _refuse_flags(words)
+        return _report_early_flags(words)
     return _run_from_plugin(words)
 
 
@@ -173,7 +166,7 @@ def _show_group(group: str, words: list[str]) -> int:
     return 0 if wanted else 1
 
 
-def _refuse_flags(words: list[str]) -> int:
+def _report_early_flags(words: list[str]) -> int:
     """Report flags before the command, and print the help of the command after them."""
     rest = list(dropwhile(lambda word: word.startswith("-"), words))
     if any(word in HELP_FLAGS for word in words):
@@ -203,9 +196,8 @@ def _show_help(words: list[str]) -> int:
 
 def load(name: str) -> CommandSpec:
     """Import the module of a command and return the command."""
-    module = import_module(f"registry.cli.commands.{COMMANDS[name][0]}")
-    commands: dict[str, CommandSpec] = module.COMMANDS
-    return commands[name]
+    import_module(f"registry.cli.commands.{COMMANDS[name][0]}")
+    return DEFINED[name]
 
 
 def run(command: CommandSpec, words: Sequence[str]) -> int:
@@ -222,13 +214,11 @@ def run(command: CommandSpec, words: Sequence[str]) -> int:
         return 0
     except FlagError as problem:
         warn(str(problem))
-        print(command.help(), file=sys.stderr)
-        return 1
     except UsageError as problem:
-        if problem.text:
-            warn(f"{problem.text}\n")
-        print(command.help(), file=sys.stderr)
-        return problem.status
+        if str(problem):
+            warn(f"{problem}\n")
+    print(command.help(), file=sys.stderr)
+    return 1
 
 
 def _wants_help(words: Sequence[str]) -> bool:
@@ -238,10 +228,12 @@ def _wants_help(words: Sequence[str]) -> bool:
 
 def _run_from_plugin(words: list[str]) -> int:
     """Run a command of a plugin. Plugins load slowly, so only if no built-in command matches."""
-    from registry.cli.commands.plugins import find_command
+    from registry.cli.commands.plugins import cli_commands, run_command
 
-    found = find_command(words)
-    return _unknown(words) if found is None else found()
+    commands = cli_commands()
+    if name := longest_name(words, commands):
+        return run_command(commands[name], words[len(name.split()) :])
+    return _unknown(words)
 
 
 def _unknown(words: list[str]) -> int:
@@ -253,11 +245,9 @@ def _unknown(words: list[str]) -> int:
 
 def overview() -> str:
     """The help text of the whole program."""
-    tops = {name: about for name, (_, about) in COMMANDS.items()} | GROUPS
-    tops = {name: about for name, about in tops.items() if " " not in name}
     return (
         f"Usage: {PROGRAM} [--version] [--help] <command> [<args>]\n\n"
-        "Available commands are:\n" + _listing(tops)
+        "Available commands are:\n" + _listing(_summaries(""))
     )
 
 
@@ -271,16 +261,16 @@ def _plugins_overview() -> str:
 
 def group_help(group: str) -> str:
     """The help text of a group, with its commands and sub-groups."""
-    below = {name: about for name, (_, about) in COMMANDS.items()} | GROUPS
-    below = {
-        name.removeprefix(group + " "): about
-        for name, about in below.items()
-        if name.startswith(group + " ") and len(name.split()) == len(group.split()) + 1
-    }
     return (
         f"Usage: {PROGRAM} {group} <subcommand> [options] [args]\n\n  {GROUPS[group]}.\n\n"
-        "Subcommands:\n" + _listing(below)
+        "Subcommands:\n" + _listing(_summaries(group))
     )
+
+
+def _summaries(group: str) -> dict[str, str]:
+    """The commands and groups directly in a group, by their last word. "" is the whole program."""
+    every = {name: about for name, (_, about) in COMMANDS.items()} | GROUPS
+    return {name.split()[-1]: every[name] for name in every if name.rpartition(" ")[0] == group}
 
 
 def _listing(names: dict[str, str]) -> str:

@@ -51,7 +51,7 @@ COLLECT_LIMIT_S = 10.0
 #: hooks are used as soon as their plugin is configured.
 AT_START = frozenset({"registry_storage_engines"})
 
-_HOOKS = [name for name in vars(hooks) if name.startswith("registry_")]
+HOOK_NAMES = [name for name in vars(hooks) if name.startswith("registry_")]
 
 T = TypeVar("T")
 
@@ -117,7 +117,7 @@ class Plugins:
             record.failed("load", _last_line(error))
             return
         self._managers[record.name] = manager
-        record.hooks = [hook for hook in _HOOKS if hook in marked]
+        record.hooks = [hook for hook in HOOK_NAMES if hook in marked]
         self._contributions.clear()
 
     def narrow(self, selection: PluginSelection) -> None:
@@ -544,11 +544,11 @@ def _validate_selection(selection: PluginSelection, found: Sequence[str]) -> Non
 def _validate(plugin: object, marked: list[str], record: PluginRecord) -> None:
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
     for name in marked:
-        if name not in _HOOKS:
-            near = difflib.get_close_matches(name, _HOOKS, 1)
+        if name not in HOOK_NAMES:
+            near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             record.failed(name, f"there is no hook of this name{hint}")
-    for name in _HOOKS:
+    for name in HOOK_NAMES:
         function = getattr(plugin, name, None)
         # An imported declaration is not an implementation: `from registry.hooks import *`.
         if name not in marked and callable(function) and function is not getattr(hooks, name):

@@ -21,7 +21,8 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from registry.cli.command import CommandError, CommandSpec, Invocation
+from registry.cli.command import CommandError, Invocation, command
+from registry.errors import ConfigError, RegistryError
 from registry.goflags import HelpWanted
 
 if TYPE_CHECKING:
@@ -31,14 +32,15 @@ if TYPE_CHECKING:
     from registry.http.listening import OpenSockets
 
 
+@command("agent [options]", http="", raw=True)
 def agent(call: Invocation) -> int:
+    """Runs an agent in the foreground."""
     status_of_run: list[int] = []
     atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
     # Imported modules are never garbage, and scanning them again and again takes time. `run_agent`
     # switches the collector on when all modules are imported.
     gc.disable()
     from registry.agent.process.startup import read_startup
-    from registry.errors import ConfigError, RegistryError
     from registry.http.listening import early_sockets
 
     try:
@@ -114,8 +116,3 @@ def _end_quickly(status_of_run: list[int]) -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(status_of_run[0])
-
-
-COMMANDS = {
-    "agent": CommandSpec("agent", "", "Runs an agent in the foreground.", agent, (), "", raw=True),
-}

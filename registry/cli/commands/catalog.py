@@ -4,33 +4,17 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import (
-    CommandError,
-    CommandSpec,
-    Invocation,
-    say,
-    table,
-    validate_no_arguments,
-    warn,
-)
-from registry.client import ApiError, key_path
-from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, pair
+from registry.cli.command import CommandError, Invocation, command, fails_as
+from registry.cli.output import table, warn
+from registry.client import key_path
+from registry.goflags import Flag, pairs_flag, switch
 
-NODE_META = Flag(
-    "node-meta",
-    "Only nodes with this metadata; repeatable.",
-    pair,
-    repeat=True,
-    metavar="key=value",
-)
+NODE_META = pairs_flag("node-meta", "Only nodes with this metadata; repeatable.")
 
 
 def _get(call: Invocation, what: str, path: str, parameters: dict[str, Any]) -> Any:
-    try:
+    with fails_as(f"Error listing {what}"):
         return call.client.get(path, parameters).json()
-    except (ApiError, RegistryError) as problem:
-        raise CommandError(f"Error listing {what}: {problem}") from problem
 
 
 def _node_meta(call: Invocation) -> list[str]:
@@ -38,20 +22,30 @@ def _node_meta(call: Invocation) -> list[str]:
     return [f"{name}:{value}" for name, value in call["node-meta"]]
 
 
-def datacenters(call: Invocation) -> int:
-    validate_no_arguments(call)
+@command("catalog datacenters [options]")
+def datacenters(call: Invocation) -> None:
+    """Lists the known datacenters, nearest first."""
+    call.validate_argument_count(0)
     try:
         found = _get(call, "datacenters", "/v1/catalog/datacenters", {})
     except CommandError as problem:
-        warn(problem.text)
-        return 0  # existing scripts expect 0
+        warn(str(problem))
+        return  # existing scripts expect status 0
     for name in found:
-        say(name)
-    return 0
+        print(name)
 
 
-def nodes(call: Invocation) -> int:
-    validate_no_arguments(call)
+@command(
+    "catalog nodes [options]",
+    switch("detailed", "Show addresses and metadata too."),
+    Flag("filter", "Only nodes that match this filter expression.", default=""),
+    Flag("near", "Sort by distance from this node; _agent: from the agent.", default=""),
+    NODE_META,
+    Flag("service", "Only nodes that run this service.", default=""),
+)
+def nodes(call: Invocation) -> None:
+    """Lists the nodes in the catalog, or only those that match."""
+    call.validate_argument_count(0)
     parameters = {
         "near": call["near"] or None,
         "filter": call["filter"] or None,
@@ -64,14 +58,13 @@ def nodes(call: Invocation) -> int:
         found = _get(call, "nodes", "/v1/catalog/nodes", parameters)
     if not found:
         warn("No nodes match the given query - try expanding your search.")
-        return 0
+        return
     rows = [["Node", "ID", "Address", "DC"]]
     if call["detailed"]:
         rows[0] += ["TaggedAddresses", "Meta"]
     # The list has one entry per instance of the service.
     rows += [_node_row(node, detailed=call["detailed"]) for node in found]
-    say(table(rows))
-    return 0
+    print(table(rows))
 
 
 def _node_row(node: dict[str, Any], *, detailed: bool) -> list[str]:
@@ -87,8 +80,15 @@ def _pairs_text(pairs: dict[str, str] | None) -> str:
     return ", ".join(f"{name}={value}" for name, value in sorted((pairs or {}).items()))
 
 
-def services(call: Invocation) -> int:
-    validate_no_arguments(call)
+@command(
+    "catalog services [options]",
+    Flag("node", "Only services of this node (name or id).", default=""),
+    NODE_META,
+    switch("tags", "Show each service's tags."),
+)
+def services(call: Invocation) -> None:
+    """Lists the services in the catalog, or only those that match."""
+    call.validate_argument_count(0)
     if call["node"]:
         tags_by_name = _services_of_node(call)
     else:
@@ -96,14 +96,12 @@ def services(call: Invocation) -> int:
         tags_by_name = _get(call, "services", "/v1/catalog/services", parameters)
     if not tags_by_name:
         warn("No services match the given query - try expanding your search.")
-        return 0
-    if not call["tags"]:
-        for name in sorted(tags_by_name):
-            say(name)
-        return 0
-    rows = [[name, ",".join(sorted(tags_by_name[name]))] for name in sorted(tags_by_name)]
-    say(table(rows, gap=6))
-    return 0
+        return
+    if call["tags"]:
+        rows = [[name, ",".join(sorted(tags))] for name, tags in sorted(tags_by_name.items())]
+        print(table(rows, gap=6))
+    else:
+        print("\n".join(sorted(tags_by_name)))
 
 
 def _services_of_node(call: Invocation) -> dict[str, list[str]]:
@@ -112,34 +110,3 @@ def _services_of_node(call: Invocation) -> dict[str, list[str]]:
     for service in ((found or {}).get("Services") or {}).values():
         tags.setdefault(service["Service"], []).extend(service["Tags"] or [])
     return tags
-
-
-COMMANDS = {
-    "catalog datacenters": CommandSpec(
-        "catalog datacenters", "", "Lists the known datacenters, nearest first.", datacenters
-    ),
-    "catalog nodes": CommandSpec(
-        "catalog nodes",
-        "",
-        "Lists the nodes in the catalog, or only those that match.",
-        nodes,
-        (
-            Flag("detailed", "Show addresses and metadata too.", boolean, False),
-            Flag("filter", "Only nodes that match this filter expression.", default=""),
-            Flag("near", "Sort by distance from this node; _agent: from the agent.", default=""),
-            NODE_META,
-            Flag("service", "Only nodes that run this service.", default=""),
-        ),
-    ),
-    "catalog services": CommandSpec(
-        "catalog services",
-        "",
-        "Lists the services in the catalog, or only those that match.",
-        services,
-        (
-            Flag("node", "Only services of this node (name or id).", default=""),
-            NODE_META,
-            Flag("tags", "Show each service's tags.", boolean, False),
-        ),
-    ),
-}

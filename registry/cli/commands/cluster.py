@@ -8,45 +8,47 @@ from typing import Any
 
 from registry.cli.command import (
     CommandError,
-    CommandSpec,
     Invocation,
     UsageError,
-    ended_by_signals,
-    say,
-    table,
-    warn,
+    command,
+    fails_as,
+    validate_pattern,
 )
+from registry.cli.output import table, warn
+from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean
+from registry.goflags import Flag, switch
 
 ALL_SEGMENTS = "_all"
 
 STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
+@command(
+    "members [options]",
+    switch("detailed", "Show all tags."),
+    Flag("segment", "Accepted for compatibility.", default=ALL_SEGMENTS),
+    Flag("status", "Only members whose status matches this regular expression.", default=".*"),
+    switch("wan", "List the servers of all datacenters (the WAN pool)."),
+    http="client",
+)
 def members(call: Invocation) -> int:
-    try:
-        wanted = re.compile(call["status"])
-    except re.error as problem:
-        raise CommandError(
-            f"Failed to compile status regexp: error parsing regexp: {problem}"
-        ) from problem
+    """Lists the members of the cluster that an agent knows."""
+    validate_pattern(call["status"], "status")
     segment = call["segment"]
     parameters = {"wan": "1" if call["wan"] else None, "segment": segment}
-    try:
+    with fails_as("Error retrieving members"):
         found = call.client.get("/v1/agent/members", parameters).json() or []
-    except RegistryError as problem:
-        raise CommandError(f"Error retrieving members: {problem}") from problem
-    shown = [member for member in found if wanted.search(STATUS_NAMES[member["Status"]])]
+    shown = [each for each in found if re.search(call["status"], STATUS_NAMES[each["Status"]])]
     if not shown:
         return 2
     for member in shown:
         member["Tags"]["segment"] = _shown_segment(member["Tags"], segment)
     # With all segments, this puts the servers first ("<all>").
     shown.sort(key=lambda member: (member["Tags"]["segment"], member["Name"]))
-    rows = _detailed_rows(shown) if call["detailed"] else _member_rows(shown)
-    say(table(rows))
+    rows = [_columns(member, detailed=call["detailed"]) for member in shown]
+    print(table([list(rows[0]), *(list(row.values()) for row in rows)]))
     return 0
 
 
@@ -57,52 +59,42 @@ def _shown_segment(tags: dict[str, str], asked: str) -> str:
     return tags.get("segment") or "<default>"
 
 
-def _address(member: dict[str, Any]) -> str:
-    host = member["Addr"]
-    return f"[{host}]:{member['Port']}" if ":" in host else f"{host}:{member['Port']}"
+def _columns(member: dict[str, Any], *, detailed: bool) -> dict[str, str]:
+    """The cells of a member's row, by the title of their column."""
+    host, tags = member["Addr"], member["Tags"]
+    first = {
+        "Node": member["Name"],
+        "Address": f"[{host}]:{member['Port']}" if ":" in host else f"{host}:{member['Port']}",
+        "Status": STATUS_NAMES[member["Status"]],
+    }
+    if detailed:
+        return first | {"Tags": ",".join(f"{name}={tags[name]}" for name in sorted(tags))}
+    return first | {
+        "Type": "server" if tags.get("role") == "consul" else "client",
+        "Build": tags.get("build", "").partition(":")[0] or "< 0.3",
+        "Protocol": tags.get("vsn", ""),
+        "DC": tags.get("dc", ""),
+        "Segment": tags["segment"],
+    }
 
 
-def _member_rows(found: list[dict[str, Any]]) -> list[list[str]]:
-    rows = [["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Segment"]]
-    for member in found:
-        tags = member["Tags"]
-        server = tags.get("role") == "consul"
-        rows.append(
-            [
-                member["Name"],
-                _address(member),
-                STATUS_NAMES[member["Status"]],
-                "server" if server else "client",
-                tags.get("build", "").partition(":")[0] or "< 0.3",
-                tags.get("vsn", ""),
-                tags.get("dc", ""),
-                tags["segment"],
-            ]
-        )
-    return rows
-
-
-def _detailed_rows(found: list[dict[str, Any]]) -> list[list[str]]:
-    rows = [["Node", "Address", "Status", "Tags"]]
-    for member in found:
-        tags = ",".join(f"{name}={value}" for name, value in sorted(member["Tags"].items()))
-        rows.append([member["Name"], _address(member), STATUS_NAMES[member["Status"]], tags])
-    return rows
-
-
-def info(call: Invocation) -> int:
-    try:
-        stats = call.client.get("/v1/agent/self").json()["Stats"]
-    except RegistryError as problem:
-        raise CommandError(f"Error querying agent: {problem}") from problem
+@command("info [options]", http="client")
+def info(call: Invocation) -> None:
+    """Shows statistics of an agent, in blocks."""
+    stats = call.agent_facts("Error querying agent")["Stats"]
     for block in sorted(stats):
-        say(f"{block}:")
+        print(f"{block}:")
         for name in sorted(stats[block]):
-            say(f"\t{name} = {stats[block][name]}")
-    return 0
+            print(f"\t{name} = {stats[block][name]}")
 
 
-def join(call: Invocation) -> int:
+@command(
+    "join [options] address ...",
+    switch("wan", "Join the servers of all datacenters (the WAN pool)."),
+    http="client",
+)
+def join(call: Invocation) -> None:
+    """Tells the agent to join a cluster through these addresses."""
     if not call.arguments:
         raise UsageError("At least one address to join must be specified.")
     joined = 0
@@ -116,47 +108,55 @@ def join(call: Invocation) -> int:
             joined += 1
     if not joined:
         raise CommandError("Failed to join any nodes.")
-    say(f"Successfully joined cluster by contacting {joined} nodes.")
-    return 0
+    print(f"Successfully joined cluster by contacting {joined} nodes.")
 
 
+@command("leave [options]", http="client")
 def leave(call: Invocation) -> int:
+    """Makes the agent leave the cluster and stop."""
     if call.arguments:
         warn(f"Error found unexpected args: [{' '.join(call.arguments)}]")
-        say(call.command.help())
+        print(call.command.help())
         return 1
-    try:
+    with fails_as("Error leaving"):
         call.client.put("/v1/agent/leave")
-    except RegistryError as problem:
-        raise CommandError(f"Error leaving: {problem}") from problem
-    say("Graceful leave complete")
+    print("Graceful leave complete")
     return 0
 
 
-def force_leave(call: Invocation) -> int:
+@command(
+    "force-leave [options] name",
+    switch("prune", "Remove it from the list at once."),
+    http="client",
+)
+def force_leave(call: Invocation) -> None:
+    """Marks a failed member as left."""
     if len(call.arguments) != 1:
         raise UsageError("A single node name must be specified to force leave.")
     path = key_path("/v1/agent/force-leave", call.arguments[0])
-    try:
+    with fails_as("Error force leaving"):
         call.client.put(path, {"prune": call["prune"]})
-    except RegistryError as problem:
-        raise CommandError(f"Error force leaving: {problem}") from problem
-    return 0
 
 
-def reload(call: Invocation) -> int:
-    try:
+@command("reload [options]", http="client")
+def reload(call: Invocation) -> None:
+    """Makes the agent read its configuration again, and lists what changed."""
+    with fails_as("Error reloading"):
         answer = call.client.put("/v1/agent/reload").json() or {}
-    except RegistryError as problem:
-        raise CommandError(f"Error reloading: {problem}") from problem
-    say("Configuration reload triggered")
+    print("Configuration reload triggered")
     for item in answer.get("Items", []):
         detail = f" ({item['Detail']})" if item["Detail"] else ""
-        say(f"  {item['Kind']} {item['Name']}: {item['Change']}, {item['Outcome']}{detail}")
-    return 0
+        print(f"  {item['Kind']} {item['Name']}: {item['Change']}, {item['Outcome']}{detail}")
 
 
+@command(
+    "monitor [options]",
+    switch("log-json", "Print the lines as JSON."),
+    Flag("log-level", "Lowest level to show; default INFO.", default="INFO"),
+    http="client",
+)
 def monitor(call: Invocation) -> int:
+    """Follows the log of the agent until interrupted."""
     parameters = {"loglevel": call["log-level"], "logjson": "true" if call["log-json"] else None}
     started = False
     try:
@@ -170,66 +170,8 @@ def monitor(call: Invocation) -> int:
     except RegistryError as problem:
         if not started:
             raise CommandError(f"Error starting monitor: {problem}") from problem
-    say(
+    print(
         "\nRemote side ended the monitor! This usually means that the\n"
         "remote side has exited or crashed."
     )
     return 1
-
-
-COMMANDS = {
-    "members": CommandSpec(
-        "members",
-        "",
-        "Lists the members of the cluster that an agent knows.",
-        members,
-        (
-            Flag("detailed", "Show all tags.", boolean, False),
-            Flag("segment", "Accepted for compatibility.", default=ALL_SEGMENTS),
-            Flag(
-                "status", "Only members whose status matches this regular expression.", default=".*"
-            ),
-            Flag("wan", "List the servers of all datacenters (the WAN pool).", boolean, False),
-        ),
-        "client",
-    ),
-    "info": CommandSpec("info", "", "Shows statistics of an agent, in blocks.", info, (), "client"),
-    "join": CommandSpec(
-        "join",
-        "address ...",
-        "Tells the agent to join a cluster through these addresses.",
-        join,
-        (Flag("wan", "Join the servers of all datacenters (the WAN pool).", boolean, False),),
-        "client",
-    ),
-    "leave": CommandSpec(
-        "leave", "", "Makes the agent leave the cluster and stop.", leave, (), "client"
-    ),
-    "force-leave": CommandSpec(
-        "force-leave",
-        "name",
-        "Marks a failed member as left.",
-        force_leave,
-        (Flag("prune", "Remove it from the list at once.", boolean, False),),
-        "client",
-    ),
-    "reload": CommandSpec(
-        "reload",
-        "",
-        "Makes the agent read its configuration again, and lists what changed.",
-        reload,
-        (),
-        "client",
-    ),
-    "monitor": CommandSpec(
-        "monitor",
-        "",
-        "Follows the log of the agent until interrupted.",
-        monitor,
-        (
-            Flag("log-json", "Print the lines as JSON.", boolean, False),
-            Flag("log-level", "Lowest level to show; default INFO.", default="INFO"),
-        ),
-        "client",
-    ),
-}

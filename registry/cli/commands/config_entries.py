@@ -6,18 +6,22 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from registry.cli.command import (
-    PROGRAM,
-    CommandError,
-    CommandSpec,
-    Invocation,
-    file_error,
-    say,
-)
+from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as, file_fails_as
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, unsigned
+from registry.goflags import Flag, switch, unsigned
 from registry.watch_views import encode
+
+#: The start of the agent's error if it cannot read a body.
+_UNREADABLE = "Bad request: Request decoding failed: "
+
+#: Fields that are lists of objects, even with a single object.
+_LISTS = ("listeners", "paths", "routes", "services", "splits")
+
+NO_CLIENT = f"Error connect to {PROGRAM} agent"
+
+KIND_FLAG = Flag("kind", "Kind of the entry.", default="")
+NAME_FLAG = Flag("name", "Name of the entry.", default="")
 
 
 def _need(call: Invocation, *flags: str) -> list[str]:
@@ -27,7 +31,14 @@ def _need(call: Invocation, *flags: str) -> list[str]:
     return [call[flag] for flag in flags]
 
 
-def read(call: Invocation) -> int:
+@command(
+    "config read [options] -kind <config kind> -name <config name>",
+    KIND_FLAG,
+    NAME_FLAG,
+    no_client=NO_CLIENT,
+)
+def read(call: Invocation) -> None:
+    """Shows a configuration entry as JSON."""
     kind, name = _need(call, "kind", "name")
     try:
         entry = call.client.get(key_path("/v1/config", kind, name)).json()
@@ -38,34 +49,43 @@ def read(call: Invocation) -> int:
         raise CommandError(f"Error reading config entry {kind}/{name}: {reason}") from problem
     if entry.get("Config", ...) is None:
         del entry["Config"]
-    say(encode(entry, indent=4))
-    return 0
+    print(encode(entry, indent=4))
 
 
-def list_(call: Invocation) -> int:
+@command("config list [options] -kind <config kind>", KIND_FLAG, no_client=NO_CLIENT)
+def list_(call: Invocation) -> None:
+    """Lists the names of all configuration entries of a kind."""
     [kind] = _need(call, "kind")
-    try:
+    with fails_as(f'Error listing config entries for kind "{kind}"'):
         entries = call.client.get(key_path("/v1/config", kind)).json()
-    except RegistryError as problem:
-        raise CommandError(
-            f'Error listing config entries for kind "{kind}": {problem}'
-        ) from problem
     for entry in entries:
-        say(entry["Name"])
-    return 0
+        print(entry["Name"])
 
 
-def delete(call: Invocation) -> int:
+@command(
+    "config delete [options] -kind <config kind> -name <config name>",
+    KIND_FLAG,
+    NAME_FLAG,
+    no_client=NO_CLIENT,
+)
+def delete(call: Invocation) -> None:
+    """Deletes a configuration entry."""
     kind, name = _need(call, "kind", "name")
-    try:
+    with fails_as(f"Error deleting config entry {kind}/{name}"):
         call.client.delete(key_path("/v1/config", kind, name))
-    except RegistryError as problem:
-        raise CommandError(f"Error deleting config entry {kind}/{name}: {problem}") from problem
-    say(f"Config entry deleted: {kind}/{name}")
-    return 0
+    print(f"Config entry deleted: {kind}/{name}")
 
 
-def write(call: Invocation) -> int:
+@command(
+    "config write [options] FILE",
+    switch("cas", "Check-and-set: write only if -modify-index matches."),
+    Flag("modify-index", "ModifyIndex that the entry must have.", unsigned, 0),
+    no_client=NO_CLIENT,
+)
+def write(call: Invocation) -> None:
+    """Creates or replaces a configuration entry from a file in JSON or HCL, or from - for
+    standard input.
+    """
     if len(call.arguments) != 1:
         raise CommandError(
             "Must provide exactly one positional argument to specify the config entry to write"
@@ -79,8 +99,7 @@ def write(call: Invocation) -> int:
         raise _write_failure(f"{kind}/{name}", problem) from problem
     if not done:
         raise CommandError(f"Config entry not updated: {kind}/{name}")
-    say(f"Config entry written: {kind}/{name}")
-    return 0
+    print(f"Config entry written: {kind}/{name}")
 
 
 def _write_failure(entry: str, problem: RegistryError) -> CommandError:
@@ -104,15 +123,10 @@ def _entry(argument: str) -> dict[str, Any]:
         raise CommandError(
             "Failed to load data: Failed to load data: must specify a file path or '-' for stdin"
         )
-    try:
+    with file_fails_as("Failed to load data: Failed to read file", argument):
         data = sys.stdin.buffer.read() if argument == "-" else Path(argument).read_bytes()
-    except OSError as problem:
-        reason = file_error(argument, problem)
-        raise CommandError(f"Failed to load data: Failed to read file: {reason}") from problem
-    try:
+    with fails_as("Failed to decode config entry input"):
         entry = dict(load_hcl(Path(argument), data.decode("utf-8", "replace")))
-    except RegistryError as problem:
-        raise CommandError(f"Failed to decode config entry input: {problem}") from problem
     return {name: _single_blocks(value, name) for name, value in entry.items()}
 
 
@@ -136,54 +150,3 @@ def _field(entry: dict[str, Any], field: str) -> str:
         if name.lower() == field:
             return str(value)
     return ""
-
-
-#: The start of the agent's error if it cannot read a body.
-_UNREADABLE = "Bad request: Request decoding failed: "
-
-#: Fields that are lists of objects, even with a single object.
-_LISTS = ("listeners", "paths", "routes", "services", "splits")
-
-NO_CLIENT = f"Error connect to {PROGRAM} agent"
-
-KIND_FLAG = Flag("kind", "Kind of the entry.", default="")
-NAME_FLAG = Flag("name", "Name of the entry.", default="")
-
-COMMANDS = {
-    "config read": CommandSpec(
-        "config read",
-        "-kind <config kind> -name <config name>",
-        "Shows a configuration entry as JSON.",
-        read,
-        (KIND_FLAG, NAME_FLAG),
-        no_client=NO_CLIENT,
-    ),
-    "config list": CommandSpec(
-        "config list",
-        "-kind <config kind>",
-        "Lists the names of all configuration entries of a kind.",
-        list_,
-        (KIND_FLAG,),
-        no_client=NO_CLIENT,
-    ),
-    "config delete": CommandSpec(
-        "config delete",
-        "-kind <config kind> -name <config name>",
-        "Deletes a configuration entry.",
-        delete,
-        (KIND_FLAG, NAME_FLAG),
-        no_client=NO_CLIENT,
-    ),
-    "config write": CommandSpec(
-        "config write",
-        "FILE",
-        "Creates or replaces a configuration entry from a file in JSON or HCL, or from - for\n"
-        "standard input.",
-        write,
-        (
-            Flag("cas", "Check-and-set: write only if -modify-index matches.", boolean, False),
-            Flag("modify-index", "ModifyIndex that the entry must have.", unsigned, 0),
-        ),
-        no_client=NO_CLIENT,
-    ),
-}

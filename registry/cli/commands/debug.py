@@ -19,18 +19,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from registry.cli.command import (
-    CommandError,
-    CommandSpec,
-    Invocation,
-    duration,
-    file_error,
-    say,
-    say_outline,
-    warn,
-)
+from registry.cli.command import CommandError, Invocation, command, duration_flag, file_error
+from registry.cli.output import say_outline, warn
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean
+from registry.goflags import Flag, switch
 from registry.private_files import open_private
 
 #: What can be captured -> the endpoint to read once, or "" if it is sampled or followed.
@@ -48,7 +40,25 @@ WITHOUT_EFFECT = ("pprof",)
 DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
 
 
-def debug(call: Invocation) -> int:
+@command(
+    "debug [options]",
+    switch("archive", "Pack the files as .tar.gz; default true.", default=True),
+    Flag(
+        "capture",
+        f"What to collect: {', '.join(TARGETS)}; repeatable; default all.",
+        repeat=True,
+    ),
+    duration_flag("duration", "How long to collect; default 2m.", default_s=120),
+    duration_flag("interval", "Time between two samples of metrics; default 30s.", default_s=30),
+    Flag("output", "Path of the result, without .tar.gz.", default="", metavar="path"),
+    http="client",
+)
+def debug(call: Invocation) -> None:
+    """Collects facts, metrics and the log of an agent for a while, and packs them into an
+    archive for troubleshooting.
+
+    $ registry debug -duration=30s -interval=10s
+    """
     from registry.values.durations import format_duration
 
     if call.arguments:
@@ -59,28 +69,24 @@ def debug(call: Invocation) -> int:
     if interval_s < INTERVAL_SECONDS_MIN:
         # Existing scripts expect this number.
         raise _invalid(f"interval must be longer than {DURATION_SECONDS_MIN}s")
+    length, interval = format_duration(call["duration"]), format_duration(call["interval"])
     if length_s < interval_s:
-        raise _invalid(
-            f"duration ({format_duration(call['duration'])}) must be longer than interval "
-            f"({format_duration(call['interval'])})"
-        )
+        raise _invalid(f"duration ({length}) must be longer than interval ({interval})")
     root = Path(call["output"] or f"consul-debug-{int(time.time())}")
     try:
         facts = call.client.get("/v1/agent/self").json()
     except RegistryError as problem:
-        raise CommandError(
-            f"==> Capture validation failed: error querying target agent: {problem}. verify "
-            "connectivity and agent address"
-        ) from problem
+        reason = f"error querying target agent: {problem}. verify connectivity and agent address"
+        raise _invalid(reason) from problem
     wanted = _targets(call["capture"])
     if root.exists():
         raise _invalid(f"output directory already exists: {root}")
     say_outline("Starting debugger and capturing static information...")
-    say(f"     Agent Version: '{facts['Config']['Version']}'")
-    say(f"          Interval: '{format_duration(call['interval'])}'")
-    say(f"          Duration: '{format_duration(call['duration'])}'")
-    say(f"            Output: '{_archive_of(root) if call['archive'] else root}'")
-    say(f"           Capture: '{', '.join(wanted)}'")
+    print(f"     Agent Version: '{facts['Config']['Version']}'")
+    print(f"          Interval: '{interval}'")
+    print(f"          Duration: '{length}'")
+    print(f"            Output: '{_archive_of(root) if call['archive'] else root}'")
+    print(f"           Capture: '{', '.join(wanted)}'")
     try:
         root.mkdir(parents=True, mode=0o700)
         _write(root / "index.json", _index(call, facts, wanted))
@@ -89,8 +95,7 @@ def debug(call: Invocation) -> int:
     except OSError as problem:
         reason = file_error(str(problem.filename or root), problem)
         raise CommandError(f"Error writing debug files: {reason}") from problem
-    say(f"    Saved debug archive: {saved}")
-    return 0
+    print(f"    Saved debug archive: {saved}")
 
 
 def _invalid(reason: str) -> CommandError:
@@ -138,7 +143,7 @@ def _capture(
         elif "logs" in wanted:
             time.sleep(length_s)
     except KeyboardInterrupt:
-        say("Interrupted; saving the data collected so far.")
+        print("Interrupted; saving the data collected so far.")
     over.set()
 
 
@@ -187,39 +192,3 @@ def _archive(root: Path) -> Path:
         archive.add(root, arcname=root.name)
     shutil.rmtree(root)
     return path
-
-
-COMMANDS = {
-    "debug": CommandSpec(
-        "debug",
-        "",
-        "Collects facts, metrics and the log of an agent for a while, and packs them into an\n"
-        "archive for troubleshooting.\n\n"
-        "  registry debug -duration=30s -interval=10s",
-        debug,
-        (
-            Flag("archive", "Pack the files as .tar.gz; default true.", boolean, True),
-            Flag(
-                "capture",
-                f"What to collect: {', '.join(TARGETS)}; repeatable; default all.",
-                repeat=True,
-            ),
-            Flag(
-                "duration",
-                "How long to collect; default 2m.",
-                duration,
-                120_000_000_000,
-                metavar="duration",
-            ),
-            Flag(
-                "interval",
-                "Time between two samples of metrics; default 30s.",
-                duration,
-                30_000_000_000,
-                metavar="duration",
-            ),
-            Flag("output", "Path of the result, without .tar.gz.", default="", metavar="path"),
-        ),
-        "client",
-    ),
-}

@@ -6,20 +6,27 @@ import sys
 from pathlib import Path
 
 import registry
-from registry.cli.command import PROGRAM, CommandError, CommandSpec, Invocation, say, table
+from registry.cli.command import PROGRAM, CommandError, Invocation, command
+from registry.cli.output import table
 
 DIRECTORY = Path(registry.__file__).parent / "docs"
 
 
-def show(call: Invocation) -> int:
-    match call.arguments:
-        case []:
-            say(table([(path.stem, _summary(path)) for path in sorted(DIRECTORY.glob("*.md"))]))
-        case [name]:
-            _print(_read(name))
-        case _:
-            raise CommandError(f"Too many arguments (expected 1, got {len(call.arguments)})")
-    return 0
+@command("docs [options] [NAME]", http="")
+def show(call: Invocation) -> None:
+    """Lists the documents of this program, or shows one of them.
+
+    $ registry docs operations
+    """
+    documents = {path.stem: path for path in sorted(DIRECTORY.glob("*.md"))}
+    if not call.arguments:
+        print(table([(name, _summary(path)) for name, path in documents.items()]))
+        return
+    name = call.only_argument("NAME")
+    path = documents.get(name.removesuffix(".md"))
+    if path is None:
+        raise CommandError(f"There is no document {name}; {PROGRAM} docs lists them.")
+    _print(path.read_text(encoding="utf-8"))
 
 
 def _summary(path: Path) -> str:
@@ -28,30 +35,10 @@ def _summary(path: Path) -> str:
         return file.readline().strip().partition(": ")[2]
 
 
-def _read(name: str) -> str:
-    documents = {path.stem: path for path in DIRECTORY.glob("*.md")}
-    path = documents.get(name.removesuffix(".md"))
-    if path is None:
-        raise CommandError(f"There is no document {name}; {PROGRAM} docs lists them.")
-    return path.read_text(encoding="utf-8")
-
-
 def _print(text: str) -> None:
     if not sys.stdout.isatty():
-        say(text.rstrip("\n"))
+        print(text.rstrip("\n"))
         return
     import pydoc  # takes longer to load than everything else here
 
     pydoc.pager(text)
-
-
-COMMANDS = {
-    "docs": CommandSpec(
-        "docs",
-        "[NAME]",
-        "Lists the documents of this program, or shows one of them.\n\n  registry docs operations",
-        show,
-        (),
-        "",
-    ),
-}

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from registry.cli.command import (
     CommandError,
-    CommandSpec,
     Invocation,
     UsageError,
-    say,
+    command,
+    fails_as,
     validate_pattern,
 )
 from registry.client import Client, key_path
-from registry.errors import RegistryError
 from registry.goflags import Flag
 
 FILTER_FLAGS = (
@@ -23,7 +20,17 @@ FILTER_FLAGS = (
 )
 
 
-def event(call: Invocation) -> int:
+@command(
+    "event [options] [payload]",
+    Flag("name", "Name of the event; required.", default=""),
+    *FILTER_FLAGS,
+    http="client",
+)
+def event(call: Invocation) -> None:
+    """Sends a user event to all nodes, or to those that match.
+
+    $ registry event -name=deploy -service=web 1.2.3
+    """
     if not call["name"]:
         raise UsageError("Event name must be specified")
     filters = validated_filters(call)
@@ -31,41 +38,20 @@ def event(call: Invocation) -> int:
         raise UsageError("Too many command line arguments.")
     payload = call.arguments[0] if call.arguments else ""
     call.agent_facts()
-    try:
+    with fails_as("Error firing event"):
         fired = fire(call.client, call["name"], filters, payload.encode(errors="surrogateescape"))
-    except RegistryError as problem:
-        raise CommandError(f"Error firing event: {problem}") from problem
-    say(f"Event ID: {fired['ID']}")
-    return 0
+    print(f"Event ID: {fired}")
 
 
 def validated_filters(call: Invocation) -> dict[str, str | None]:
     """The filter flags as HTTP parameters. Raises `CommandError` if they are invalid."""
-    validate_pattern(call["node"], "node filter")
-    validate_pattern(call["service"], "service filter")
-    validate_pattern(call["tag"], "tag filter")
+    for flag in FILTER_FLAGS:
+        validate_pattern(call[flag.name], f"{flag.name} filter")
     if call["tag"] and not call["service"]:
         raise CommandError("Cannot provide tag filter without service filter.")
-    return {name: call[name] or None for name in ("node", "service", "tag")}
+    return {flag.name: call[flag.name] or None for flag in FILTER_FLAGS}
 
 
-def fire(
-    client: Client, name: str, filters: dict[str, str | None], payload: bytes
-) -> dict[str, Any]:
-    answer: dict[str, Any] = client.put(
-        key_path("/v1/event/fire", name), filters, body=payload
-    ).json()
-    return answer
-
-
-COMMANDS = {
-    "event": CommandSpec(
-        "event",
-        "[payload]",
-        "Sends a user event to all nodes, or to those that match.\n\n"
-        "  registry event -name=deploy -service=web 1.2.3",
-        event,
-        (Flag("name", "Name of the event; required.", default=""), *FILTER_FLAGS),
-        "client",
-    ),
-}
+def fire(client: Client, name: str, filters: dict[str, str | None], payload: bytes) -> str:
+    """Send an event and return its id."""
+    return str(client.put(key_path("/v1/event/fire", name), filters, body=payload).json()["ID"])

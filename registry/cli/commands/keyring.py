@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import CommandError, CommandSpec, Invocation, UsageError, say, say_outline
-from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, integer
+from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
+from registry.cli.output import say_outline
+from registry.goflags import Flag, integer, switch
 
 PATH = "/v1/operator/keyring"
 RELAY_FACTOR_MAX = 5
@@ -19,8 +19,21 @@ _CHANGES = {
 }
 
 
-def keyring(call: Invocation) -> int:
-    actions = [flag for flag in _CHANGES if call[flag]] + (["list"] if call["list"] else [])
+@command(
+    "keyring [options]",
+    Flag("install", "Add a key; it is not used before -use.", default="", metavar="key"),
+    switch("list", "List the keys and how many nodes have them."),
+    switch("local-only", "Ask only this agent, with -list."),
+    Flag("relay-factor", "Nodes to relay answers through, 0 to 5.", integer, 0),
+    Flag("remove", "Drop a key that is not in use.", default="", metavar="key"),
+    Flag("use", "Encrypt with this installed key.", default="", metavar="key"),
+    http="client",
+)
+def keyring(call: Invocation) -> None:
+    """Manages the keys that gossip is encrypted with, on all nodes at once. To change the key:
+    install the new one, use it, remove the old one; check with -list after each step.
+    """
+    actions = [flag for flag in (*_CHANGES, "list") if call[flag]]
     if not actions:
         raise UsageError("")
     if len(actions) > 1:
@@ -35,32 +48,25 @@ def keyring(call: Invocation) -> int:
             "Error validating local-only: local-only can only be set for list requests"
         )
     parameters = {"relay-factor": call["relay-factor"] or None}
-    try:
+    with fails_as("error"):
         if action == "list":
             _list(call, parameters)
         else:
-            _change(call, action, parameters)
-    except RegistryError as problem:
-        raise CommandError(f"error: {problem}") from problem
-    return 0
-
-
-def _change(call: Invocation, action: str, parameters: dict[str, Any]) -> None:
-    method, about = _CHANGES[action]
-    say_outline(about)
-    call.client.request(method, PATH, parameters, json_body={"Key": call[action]})
+            method, about = _CHANGES[action]
+            say_outline(about)
+            call.client.request(method, PATH, parameters, json_body={"Key": call[action]})
 
 
 def _list(call: Invocation, parameters: dict[str, Any]) -> None:
     say_outline("Gathering installed encryption keys...")
     parameters["local-only"] = "true" if call["local-only"] else None
     for pool in call.client.get(PATH, parameters).json():
-        say("")
-        say(f"{_pool_name(pool)}:")
+        print()
+        print(f"{_pool_name(pool)}:")
         for node, message in sorted((pool["Messages"] or {}).items()):
-            say(f"\t{node}: {message}")
+            print(f"\t{node}: {message}")
         for key, nodes in sorted(pool["Keys"].items()):
-            say(f"  {key} [{nodes}/{pool['NumNodes']}]")
+            print(f"  {key} [{nodes}/{pool['NumNodes']}]")
 
 
 def _pool_name(pool: dict[str, Any]) -> str:
@@ -68,23 +74,3 @@ def _pool_name(pool: dict[str, Any]) -> str:
         return "WAN"
     segment = f" [{pool['Segment']}]" if pool.get("Segment") else ""
     return f"{pool['Datacenter']} (LAN){segment}"
-
-
-COMMANDS = {
-    "keyring": CommandSpec(
-        "keyring",
-        "",
-        "Manages the keys that gossip is encrypted with, on all nodes at once. To change the key:\n"
-        "install the new one, use it, remove the old one; check with -list after each step.",
-        keyring,
-        (
-            Flag("install", "Add a key; it is not used before -use.", default="", metavar="key"),
-            Flag("list", "List the keys and how many nodes have them.", boolean, False),
-            Flag("local-only", "Ask only this agent, with -list.", boolean, False),
-            Flag("relay-factor", "Nodes to relay answers through, 0 to 5.", integer, 0),
-            Flag("remove", "Drop a key that is not in use.", default="", metavar="key"),
-            Flag("use", "Encrypt with this installed key.", default="", metavar="key"),
-        ),
-        "client",
-    ),
-}

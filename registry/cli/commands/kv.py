@@ -5,20 +5,20 @@ from __future__ import annotations
 import base64
 import binascii
 import re
-from typing import Any, NamedTuple
+from typing import Any
 
 from registry.cli.command import (
+    QUERY_FAILED,
     CommandError,
-    CommandSpec,
     Invocation,
+    command,
+    fails_as,
     read_data,
-    say,
-    say_bytes,
-    warn,
 )
-from registry.client import ApiError, Response, key_path
+from registry.cli.output import say_bytes, warn
+from registry.client import ApiError, key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, unsigned
+from registry.goflags import Flag, switch, unsigned
 
 MISSING_KEY = "Error! Missing KEY argument"
 
@@ -26,78 +26,87 @@ MISSING_KEY = "Error! Missing KEY argument"
 _BASE64_GROUPS = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
 
 
-def _entry_path(key: str) -> str:
-    return key_path("/v1/kv", key)
+_CAS_FLAGS = (
+    switch("cas", "Check-and-set: change only if -modify-index matches."),
+    Flag("modify-index", "ModifyIndex that the key must have, with -cas.", unsigned, 0),
+)
 
 
-def _query(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
-    """Read from the KV store. For an error answer, only the status is printed, not the body."""
+def _query(call: Invocation, key: str, parameters: dict[str, Any]) -> list[Any]:
+    """The matching entries or keys. Of an error answer, only the status is printed."""
     try:
-        return call.client.get(_entry_path(key), parameters, accept=(200, 404))
-    except ApiError as problem:
-        raise CommandError(
-            f"Error querying registry agent: Unexpected response code: {problem.status}"
-        ) from problem
-    except RegistryError as problem:
-        raise CommandError(f"Error querying registry agent: {problem}") from problem
+        found = call.client.get(key_path("/v1/kv", key), parameters, accept=(200, 404))
+    except ApiError as error:
+        raise CommandError(f"{QUERY_FAILED}: Unexpected response code: {error.status}") from error
+    except RegistryError as error:
+        raise CommandError(f"{QUERY_FAILED}: {error}") from error
+    return (found.json() or []) if found.status == 200 else []
 
 
 def _only_key(call: Invocation, *, needed: bool) -> str:
-    if len(call.arguments) > 1:
-        raise CommandError(f"Too many arguments (expected 1, got {len(call.arguments)})")
+    call.validate_argument_count(1)
     key = call.arguments[0].removeprefix("/") if call.arguments else ""
     if not key and needed:
         raise CommandError(MISSING_KEY)
     return key
 
 
-def get(call: Invocation) -> int:
+@command(
+    "kv get [options] [KEY_OR_PREFIX]",
+    switch("base64", "Show values in base64."),
+    switch("detailed", "Show all fields of an entry."),
+    switch("keys", "List key names only."),
+    switch("recurse", "Read everything below the prefix."),
+    Flag("separator", 'Where -keys cuts names; default "/".', default="/"),
+)
+def get(call: Invocation) -> None:
+    """Reads a key, or with -recurse or -keys everything below a prefix.
+
+    $ registry kv get app/port
+    $ registry kv get -recurse app/
+    $ registry kv get -keys app/
+    """
     key = _only_key(call, needed=not (call["keys"] or call["recurse"]))
     if call["keys"]:
-        found = _query(call, key, {"keys": True, "separator": call["separator"]})
-        for name in found.json() or [] if found.status == 200 else []:
-            say(name)
-        return 0
-    if call["recurse"]:
-        return _get_tree(call, key)
-    found = _query(call, key, {})
-    if found.status == 404:
+        for name in _query(call, key, {"keys": True, "separator": call["separator"]}):
+            print(name)
+        return
+    entries = _query(call, key, {"recurse": call["recurse"]})
+    if not entries and not call["recurse"]:
         raise CommandError(f"Error! No key exists at: {key}")
-    entry = found.json()[0]
-    if call["detailed"]:
-        _print_detailed(entry, as_base64=call["base64"])
-    else:
-        say_bytes(_shown_value(entry, as_base64=call["base64"]))
-    return 0
-
-
-def _get_tree(call: Invocation, prefix: str) -> int:
-    found = _query(call, prefix, {"recurse": True})
-    entries = found.json() if found.status == 200 else []
-    for number, entry in enumerate(entries or []):
+    for number, entry in enumerate(entries):
+        encoded = entry["Value"] or ""
+        value = encoded.encode() if call["base64"] else base64.b64decode(encoded)
         if call["detailed"]:
             if number:
-                say("")
-            _print_detailed(entry, as_base64=call["base64"])
+                print()
+            _print_detailed(entry, value)
         else:
-            shown = _shown_value(entry, as_base64=call["base64"])
-            say_bytes(entry["Key"].encode() + b":" + shown)
-    return 0
+            say_bytes(entry["Key"].encode() + b":" + value if call["recurse"] else value)
 
 
-def _shown_value(entry: dict[str, Any], *, as_base64: bool) -> bytes:
-    encoded: str = entry["Value"] or ""
-    return encoded.encode() if as_base64 else base64.b64decode(encoded)
-
-
-def _print_detailed(entry: dict[str, Any], *, as_base64: bool) -> None:
+def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex"):
-        say(f"{name:<16} {entry[name]}")
-    say(f"{'Session':<16} {entry.get('Session') or '-'}")
-    say_bytes(f"{'Value':<16} ".encode() + _shown_value(entry, as_base64=as_base64))
+        print(f"{name:<16} {entry[name]}")
+    print(f"{'Session':<16} {entry.get('Session') or '-'}")
+    say_bytes(f"{'Value':<16} ".encode() + value)
 
 
-def put(call: Invocation) -> int:
+@command(
+    "kv put [options] KEY [DATA]",
+    switch("acquire", "Acquire the lock on the key for -session."),
+    switch("base64", "DATA is in base64; store the decoded value."),
+    Flag("flags", "Number to store with the key, 0 to 2^64-1.", unsigned, 0),
+    switch("release", "Release the lock that -session holds."),
+    Flag("session", "Session that locks or unlocks.", default=""),
+    *_CAS_FLAGS,
+)
+def put(call: Invocation) -> None:
+    """Writes a key. DATA is the value itself, @FILE, or - for standard input.
+
+    $ registry kv put app/port 8080
+    $ registry kv put app/logo @logo.png
+    """
     if not call.arguments:
         raise CommandError(MISSING_KEY)
     if len(call.arguments) > 2:
@@ -114,44 +123,19 @@ def put(call: Invocation) -> int:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     if call["cas"] and not call["modify-index"]:
         raise CommandError("Must specify -modify-index with -cas!")
-    mode = _put_mode(call, key)
-    parameters = {**mode.parameters, "flags": call["flags"] or None}
-    if not write(call, key, data, parameters, mode.failed):
-        raise CommandError(mode.refused)
-    say(mode.done)
-    return 0
-
-
-class _Mode(NamedTuple):
-    """One way to write: its HTTP parameters, and the messages for each outcome."""
-
-    parameters: dict[str, Any]
-    done: str
-    refused: str
-    failed: str = "Error! Failed writing data"
-
-
-def _put_mode(call: Invocation, key: str) -> _Mode:
+    parameters = {"flags": call["flags"] or None}
+    done, refused = "Data written to", f"Error! Did not write to {key}"
+    failure = "Error! Failed writing data"
     if call["cas"]:
-        return _Mode(
-            {"cas": call["modify-index"]},
-            f"Success! Data written to: {key}",
-            f"Error! Did not write to {key}: CAS failed",
-            f"Error! Did not write to {key}",
-        )
-    if call["acquire"]:
-        return _Mode(
-            {"acquire": call["session"]},
-            f"Success! Lock acquired on: {key}",
-            "Error! Did not acquire lock",
-        )
-    if call["release"]:
-        return _Mode(
-            {"release": call["session"]},
-            f"Success! Lock released on: {key}",
-            "Error! Did not release lock",
-        )
-    return _Mode({}, f"Success! Data written to: {key}", f"Error! Did not write to {key}")
+        parameters["cas"] = call["modify-index"]
+        failure, refused = refused, f"{refused}: CAS failed"
+    elif call["acquire"] or call["release"]:
+        verb = "acquire" if call["acquire"] else "release"
+        parameters[verb] = call["session"]
+        done, refused = f"Lock {verb}d on", f"Error! Did not {verb} lock"
+    if not write(call, key, data, parameters, failure):
+        raise CommandError(refused)
+    print(f"Success! {done}: {key}")
 
 
 def write(
@@ -163,10 +147,8 @@ def write(
     """
     if key.startswith("/"):
         raise CommandError(f"{failure}: Invalid key. Key must not begin with a '/': {key}")
-    try:
-        return call.client.put(_entry_path(key), parameters, body=data).json() is True
-    except RegistryError as problem:
-        raise CommandError(f"{failure}: {problem}") from problem
+    with fails_as(failure):
+        return call.client.put(key_path("/v1/kv", key), parameters, body=data).json() is True
 
 
 def decode_base64(data: bytes) -> tuple[bytes, str]:
@@ -182,7 +164,13 @@ def decode_base64(data: bytes) -> tuple[bytes, str]:
     return binascii.a2b_base64(text[:end]), f"illegal base64 data at input byte {end}"
 
 
-def delete(call: Invocation) -> int:
+@command(
+    "kv delete [options] KEY_OR_PREFIX",
+    switch("recurse", "Delete every key with the prefix."),
+    *_CAS_FLAGS,
+)
+def delete(call: Invocation) -> None:
+    """Deletes a key, or with -recurse everything that starts with a prefix."""
     key = _only_key(call, needed=not call["recurse"])
     if call["cas"] and not call["modify-index"]:
         raise CommandError("Must specify -modify-index with -cas!")
@@ -195,86 +183,25 @@ def delete(call: Invocation) -> int:
         failure = f"Error! Did not delete prefix {key}"
     elif call["cas"]:
         failure = f"Error! Did not delete key {key}"
-    parameters = {
-        "recurse": call["recurse"],
-        "cas": call["modify-index"] if call["cas"] else None,
-    }
-    try:
-        done = call.client.delete(_entry_path(key), parameters).json() is True
-    except RegistryError as problem:
-        raise CommandError(f"{failure}: {problem}") from problem
+    parameters = {"recurse": call["recurse"], "cas": call["modify-index"] or None}
+    with fails_as(failure):
+        done = call.client.delete(key_path("/v1/kv", key), parameters).json() is True
     if not done:
         raise CommandError(f"{failure}: CAS failed" if call["cas"] else failure)
     if call["recurse"]:
-        say(f"Success! Deleted keys with prefix: {key}")
+        print(f"Success! Deleted keys with prefix: {key}")
     else:
-        say(f"Success! Deleted key: {key}")
-    return 0
+        print(f"Success! Deleted key: {key}")
 
 
-def export(call: Invocation) -> int:
+@command("kv export [options] [KEY_OR_PREFIX]")
+def export(call: Invocation) -> None:
+    """Prints everything below a prefix as a JSON array that `kv import` reads."""
     from registry.watch_views import encode  # imported here, because `kv get` does not need it
 
-    prefix = _only_key(call, needed=False)
-    found = _query(call, prefix, {"recurse": True})
-    entries = (found.json() or []) if found.status == 200 else []
+    entries = _query(call, _only_key(call, needed=False), {"recurse": True})
     exported = [
         {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""}
         for entry in entries
     ]
-    say(encode(exported, indent="\t"))
-    return 0
-
-
-_CAS_FLAGS = (
-    Flag("cas", "Check-and-set: change only if -modify-index matches.", boolean, False),
-    Flag("modify-index", "ModifyIndex that the key must have, with -cas.", unsigned, 0),
-)
-
-COMMANDS = {
-    "kv get": CommandSpec(
-        "kv get",
-        "[KEY_OR_PREFIX]",
-        "Reads a key, or with -recurse or -keys everything below a prefix.\n\n"
-        "  registry kv get app/port\n  registry kv get -recurse app/\n  registry kv get -keys app/",
-        get,
-        (
-            Flag("base64", "Show values in base64.", boolean, False),
-            Flag("detailed", "Show all fields of an entry.", boolean, False),
-            Flag("keys", "List key names only.", boolean, False),
-            Flag("recurse", "Read everything below the prefix.", boolean, False),
-            Flag("separator", 'Where -keys cuts names; default "/".', default="/"),
-        ),
-    ),
-    "kv put": CommandSpec(
-        "kv put",
-        "KEY [DATA]",
-        "Writes a key. DATA is the value itself, @FILE, or - for standard input.\n\n"
-        "  registry kv put app/port 8080\n  registry kv put app/logo @logo.png",
-        put,
-        (
-            Flag("acquire", "Acquire the lock on the key for -session.", boolean, False),
-            Flag("base64", "DATA is in base64; store the decoded value.", boolean, False),
-            Flag("flags", "Number to store with the key, 0 to 2^64-1.", unsigned, 0),
-            Flag("release", "Release the lock that -session holds.", boolean, False),
-            Flag("session", "Session that locks or unlocks.", default=""),
-            *_CAS_FLAGS,
-        ),
-    ),
-    "kv delete": CommandSpec(
-        "kv delete",
-        "KEY_OR_PREFIX",
-        "Deletes a key, or with -recurse everything that starts with a prefix.",
-        delete,
-        (
-            Flag("recurse", "Delete every key with the prefix.", boolean, False),
-            *_CAS_FLAGS,
-        ),
-    ),
-    "kv export": CommandSpec(
-        "kv export",
-        "[KEY_OR_PREFIX]",
-        "Prints everything below a prefix as a JSON array that `kv import` reads.",
-        export,
-    ),
-}
+    print(encode(exported, indent="\t"))

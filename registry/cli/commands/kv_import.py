@@ -1,4 +1,7 @@
-"""`kv import`: writes the output of `kv export`, many keys at a time."""
+"""`kv import`: writes the output of `kv export`, many keys at a time.
+
+The whole file is validated first. If the agent refuses a key, the keys before it stay written.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from registry.cli.command import CommandError, CommandSpec, Invocation, read_data, say
+from registry.cli.command import CommandError, Invocation, command, read_data
 from registry.cli.commands.kv import decode_base64, write
 from registry.client import ApiError
 from registry.errors import RegistryError
@@ -25,6 +28,8 @@ _PROGRESS_KEYS_MIN = 100
 #: A single surrogate, which is possible in JSON but not in UTF-8.
 _HALF_LETTER = re.compile("[\ud800-\udfff]")
 
+_JSON_TYPES = {bool: "bool", int: "number", float: "number", str: "string", list: "array"}
+
 
 class _Entry(NamedTuple):
     key: str
@@ -32,10 +37,10 @@ class _Entry(NamedTuple):
     value: bytes
 
 
-def import_(call: Invocation) -> int:
-    """Validate the whole file, then write it.
-
-    If the agent refuses a key, the keys before it stay written.
+@command("kv import [options] DATA")
+def import_(call: Invocation) -> None:
+    """Imports the output of `kv export`. Invalid data is refused as a whole. DATA is the JSON
+    itself, @FILE, or - for standard input.
     """
     if not call.arguments:
         raise CommandError("Error! Missing DATA argument")
@@ -50,7 +55,6 @@ def import_(call: Invocation) -> int:
             _write_singly(call, batch, progress)
         else:
             progress.wrote([entry.key for entry in batch])
-    return 0
 
 
 def _validated(raw: dict[str, Any]) -> _Entry:
@@ -93,11 +97,9 @@ def _write_together(call: Invocation, operations: list[bytes]) -> bool:
     """Write all keys in one transaction. Returns False, with nothing written, if it is refused."""
     try:
         call.client.put("/v1/txn", body=b"[%b]" % b",".join(operations))
-    except ApiError as problem:
-        if problem.is_transient:
-            raise CommandError(f"Error! Failed writing data: {problem}") from problem
-        return False
     except RegistryError as problem:
+        if isinstance(problem, ApiError) and not problem.is_transient:
+            return False
         raise CommandError(f"Error! Failed writing data: {problem}") from problem
     return True
 
@@ -124,7 +126,7 @@ class _Progress:
         if self._is_shown:
             print("\r\x1b[K", end="", file=sys.stderr, flush=True)
         for key in keys:
-            say(f"Imported: {key}")
+            print(f"Imported: {key}")
         self._done += len(keys)
         if self._is_shown:
             sys.stdout.flush()
@@ -166,27 +168,8 @@ def _import_entry(raw: Any) -> dict[str, Any]:
 
 def _type_error(place: str, kind: str, value: Any) -> CommandError:
     """The error for a JSON value of the wrong type, in the wording that existing scripts expect."""
-    match value:
-        case bool():
-            found = "bool"
-        case int() | float():
-            found = f"number {json.dumps(value)}" if kind == "uint64" else "number"
-        case str():
-            found = "string"
-        case list():
-            found = "array"
-        case _:
-            found = "object"
+    found = _JSON_TYPES.get(type(value), "object")
+    if found == "number" and kind == "uint64":
+        found = f"number {json.dumps(value)}"
     place = place or "Go value of type "
     return CommandError(f"Cannot unmarshal data: json: cannot unmarshal {found} into {place}{kind}")
-
-
-COMMANDS = {
-    "kv import": CommandSpec(
-        "kv import",
-        "DATA",
-        "Imports the output of `kv export`. Invalid data is refused as a whole. DATA is the JSON\n"
-        "itself, @FILE, or - for standard input.",
-        import_,
-    ),
-}

@@ -7,14 +7,12 @@ import json
 import re
 import secrets
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from registry import COMPATIBLE_VERSION, __version__
-from registry.cli.command import CommandError, CommandSpec, Invocation, say
-from registry.goflags import Flag, boolean
-
-if TYPE_CHECKING:
-    from registry.errors import ConfigError
+from registry.cli.command import CommandError, Invocation, command
+from registry.errors import ConfigError
+from registry.goflags import Flag, switch
 
 GOSSIP_KEY_BYTES = 32
 #: Identifies this program. Consul shows a commit here.
@@ -22,14 +20,26 @@ REVISION = f"registry-{__version__}"
 PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3
 
 
-def keygen(call: Invocation) -> int:
-    say(base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)).decode())
-    return 0
+@command("keygen [options]", http="")
+def keygen(call: Invocation) -> None:
+    """Prints a new key for gossip encryption."""
+    print(base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)).decode())
 
 
+@command(
+    "validate [options] FILE_OR_DIRECTORY...",
+    Flag("config-format", "Read every file as hcl or json.", default=""),
+    Flag("plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"),
+    switch("quiet", "Print nothing if the configuration is valid."),
+    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    http="",
+)
 def validate(call: Invocation) -> int:
+    """Checks configuration files and directories as the agent would at its start.
+
+    Files that hold only services, checks and watches need no data_dir.
+    """
     from registry.agent.process.validate import validate_paths
-    from registry.errors import ConfigError
 
     if not call.arguments:
         raise CommandError("Must specify at least one config file or directory")
@@ -53,9 +63,9 @@ def validate(call: Invocation) -> int:
             "Problems": [_problem_view(each) for each in problems],
             "Warnings": list(warnings),
         }
-        say(json.dumps(facts, indent=4))
+        print(json.dumps(facts, indent=4))
     elif not call["quiet"]:
-        say("Configuration is valid!")
+        print("Configuration is valid!")
     return 1 if problems else 0
 
 
@@ -71,7 +81,13 @@ def _problem_view(problem: ConfigError) -> dict[str, Any]:
     }
 
 
-def version(call: Invocation) -> int:
+@command(
+    "version [options]",
+    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    http="",
+)
+def version(call: Invocation) -> None:
+    """Shows the level of the API and the version of this program."""
     if call["format"] == "json":
         rpc = {"Default": PROTOCOL_DEFAULT, "Min": PROTOCOL_MIN, "Max": PROTOCOL_MAX}
         facts = {
@@ -80,45 +96,15 @@ def version(call: Invocation) -> int:
             "Prerelease": "",
             "RPC": rpc,
         }
-        say(json.dumps(facts, indent=4))
-        return 0
+        print(json.dumps(facts, indent=4))
+        return
     if call["format"] != "pretty":
         raise CommandError(f"Unknown format: {call['format']}")
     # Existing scripts read the API level from the first line.
-    say(f"Consul v{COMPATIBLE_VERSION}")
-    say(f"Revision {REVISION}")
-    say(
+    print(f"Consul v{COMPATIBLE_VERSION}")
+    print(f"Revision {REVISION}")
+    print(
         f"Protocol {PROTOCOL_DEFAULT} spoken by default, "
         f"understands {PROTOCOL_MIN} to {PROTOCOL_MAX} (agent will automatically use "
         f"protocol >{PROTOCOL_DEFAULT} when speaking to compatible agents)"
     )
-    return 0
-
-
-COMMANDS = {
-    "keygen": CommandSpec("keygen", "", "Prints a new key for gossip encryption.", keygen, (), ""),
-    "validate": CommandSpec(
-        "validate",
-        "FILE_OR_DIRECTORY...",
-        "Checks configuration files and directories as the agent would at its start.\n\n"
-        "Files that hold only services, checks and watches need no data_dir.",
-        validate,
-        (
-            Flag("config-format", "Read every file as hcl or json.", default=""),
-            Flag(
-                "plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"
-            ),
-            Flag("quiet", "Print nothing if the configuration is valid.", boolean, False),
-            Flag("format", "pretty or json; default pretty.", default="pretty"),
-        ),
-        "",
-    ),
-    "version": CommandSpec(
-        "version",
-        "",
-        "Shows the level of the API and the version of this program.",
-        version,
-        (Flag("format", "pretty or json; default pretty.", default="pretty"),),
-        "",
-    ),
-}

@@ -13,39 +13,50 @@ import os
 import signal
 import subprocess
 import threading
-from collections.abc import Iterator
 from queue import SimpleQueue
-from typing import Any
 
-from registry.cli.command import (
-    CommandError,
-    CommandSpec,
-    Invocation,
-    duration,
-    ended_by_signals,
-    exit_text,
-    handled_by,
-    say_now,
-    start_error,
-    warn,
-)
-from registry.cli.holders import Holder, LockHolder, SemaphoreHolder
+from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
+from registry.cli.holders import Holder, LockHolder, SemaphoreHolder, live_session
+from registry.cli.output import warn
+from registry.cli.processes import ended_by_signals, exit_text, handled_by, start_error
 from registry.client import ApiError
 from registry.errors import RegistryError, Unavailable
-from registry.goflags import Flag, boolean, integer
+from registry.goflags import Flag, integer, switch
 
-SESSION_TTL_SECONDS = 15
 #: Pause before the lock is checked again after an error.
 MONITOR_RETRY_SECONDS = 2.0
 #: Time that the program has between SIGTERM and SIGKILL.
 KILL_GRACE_SECONDS = 5.0
 
+NO_SESSION = "Lock acquisition failed: failed to create session"
 NOT_ACQUIRED = "Shutdown triggered or timeout during lock acquisition"
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
+@command(
+    "lock [options] prefix child...",
+    switch("child-exit-code", "Exit with status 2 if the program fails."),
+    Flag("monitor-retry", "Failed checks of the lock to tolerate; default 3.", integer, 3),
+    Flag("n", "How many may hold it at once; more than 1 is a semaphore.", integer, 1),
+    Flag("name", "Name of the session.", default=""),
+    switch("pass-stdin", "Pass standard input to the program."),
+    switch("shell", "Run the program through a shell; default true.", default=True),
+    duration_flag(
+        "timeout", "Give up if the lock is not acquired in this time; 0 waits without limit."
+    ),
+    duration_flag("try", "Old name of -timeout."),
+    switch("verbose", "Print each step."),
+    takes_program=True,
+)
 def lock(call: Invocation) -> int:
+    """Takes a lock, or with -n one of several places, runs a program and releases the
+    lock when it ends. If the lock is lost, the program gets SIGTERM, and SIGKILL after 5 s.
+    Its environment contains CONSUL_LOCK_HELD=true.
+
+    $ registry lock jobs/cleanup ./cleanup.sh
+    $ registry lock -n=3 jobs/import ./import.sh
+    """
     if call["n"] <= 0:
         raise CommandError("Lock holder limit must be positive")
     if len(call.arguments) < 2:
@@ -55,79 +66,42 @@ def lock(call: Invocation) -> int:
         raise CommandError("Timeout must be positive")
     if call["monitor-retry"] < 0:
         raise CommandError("Number for 'monitor-retry' must be >= 0")
-    if call["n"] > 1 and not _prefix(call):
+    given_prefix, *words = call.arguments
+    prefix = given_prefix.removeprefix("/")
+    if call["n"] > 1 and not prefix:
         raise CommandError("Lock setup failed: missing prefix")
     call.agent_facts()
+    name = call["name"] or f"Lock for '{' '.join(words)}' at '{given_prefix}'"
     # These blocks start before the session exists, so that a signal cannot leave a session behind.
     # SIGINT is set explicitly, because shells make background programs ignore it.
     with (
         handled_by(signal.default_int_handler, signal.SIGINT),
         ended_by_signals(),
-        _session(call) as session_id,
+        live_session(call.client, {"Name": name}, NO_SESSION) as session_id,
     ):
-        holder = _holder(call, session_id)
-        if not _acquire(call, holder, timeout_ns / 1e9 if timeout_ns else None):
+        if call["n"] == 1:
+            holder: Holder = LockHolder(call.client, prefix, session_id)
+            what = f"lock at path: {holder.key}"
+        else:
+            holder = SemaphoreHolder(call.client, prefix, session_id, limit=call["n"])
+            what = f"semaphore (limit {call['n']}) at prefix: {prefix}"
+        if not _acquire(call, holder, what, timeout_ns / 1e9 if timeout_ns else None):
             with contextlib.suppress(RegistryError):
                 holder.release()
             raise CommandError(NOT_ACQUIRED)
         return _run_held(call, holder)
 
 
-def _acquire(call: Invocation, holder: Holder, timeout_s: float | None) -> bool:
+def _acquire(call: Invocation, holder: Holder, what: str, timeout_s: float | None) -> bool:
     """Wait for the lock. Returns False if the time is over or a signal arrived."""
     try:
-        _verbose(call, f"Setting up {_described(call, holder)}")
-        _verbose(call, "Attempting lock acquisition")
+        call.explain(f"Setting up {what}")
+        call.explain("Attempting lock acquisition")
         return holder.acquire(timeout_s)
     except KeyboardInterrupt:
         return False
     except RegistryError as problem:
         raise CommandError(f"Lock acquisition failed: {problem}") from problem
-
-
-def _prefix(call: Invocation) -> str:
-    return call.arguments[0].removeprefix("/")
-
-
-def _holder(call: Invocation, session_id: str) -> Holder:
-    if call["n"] == 1:
-        return LockHolder(call.client, _prefix(call), session_id)
-    return SemaphoreHolder(call.client, _prefix(call), session_id, limit=call["n"])
-
-
-def _described(call: Invocation, holder: Holder) -> str:
-    if isinstance(holder, LockHolder):
-        return f"lock at path: {holder.key}"
-    return f"semaphore (limit {call['n']}) at prefix: {_prefix(call)}"
-
-
-@contextlib.contextmanager
-def _session(call: Invocation) -> Iterator[str]:
-    prefix, *words = call.arguments
-    name = call["name"] or f"Lock for '{' '.join(words)}' at '{prefix}'"
-    body = {"Name": name, "TTL": f"{SESSION_TTL_SECONDS}s"}
-    try:
-        session_id = str(call.client.put("/v1/session/create", json_body=body).json()["ID"])
-    except RegistryError as problem:
-        raise CommandError(
-            f"Lock acquisition failed: failed to create session: {problem}"
-        ) from problem
-    over = threading.Event()
-    renewing = threading.Thread(target=_renew, args=(call, session_id, over), daemon=True)
-    renewing.start()
-    try:
-        yield session_id
-    finally:
-        over.set()
-        with contextlib.suppress(RegistryError):
-            call.client.put(f"/v1/session/destroy/{session_id}", timeout=SESSION_TTL_SECONDS)
-
-
-def _renew(call: Invocation, session_id: str, over: threading.Event) -> None:
-    """Keep the session alive. If it is lost, `_monitor` notices it at the key."""
-    while not over.wait(SESSION_TTL_SECONDS / 3):
-        with contextlib.suppress(RegistryError):
-            call.client.put(f"/v1/session/renew/{session_id}", timeout=SESSION_TTL_SECONDS / 3)
 
 
 def _run_held(call: Invocation, holder: Holder) -> int:
@@ -155,9 +129,9 @@ def _run_child(call: Invocation, ended: SimpleQueue[str]) -> int:
         words = [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)]
     environment = {**os.environ, "CONSUL_LOCK_HELD": "true", "REGISTRY_LOCK_HELD": "true"}
     passes = call["pass-stdin"]
-    _verbose(call, "Starting handler")
+    call.explain("Starting handler")
     if passes:
-        _verbose(call, "Stdin passed to handler process")
+        call.explain("Stdin passed to handler process")
     try:
         child = subprocess.Popen(
             words,
@@ -179,13 +153,13 @@ def _run_child(call: Invocation, ended: SimpleQueue[str]) -> int:
     reason = ended.get()
     if reason != "child":
         cause = "Lock lost" if reason == "lost" else "Shutdown triggered"
-        _verbose(call, f"{cause}, killing child")
+        call.explain(f"{cause}, killing child")
         _stop(child, waiting, group=not passes)
     if child.returncode:
         warn(f"Error running handler: {exit_text(child.returncode)}")
     if reason != "child":
         return 0
-    _verbose(call, "Child terminated, releasing lock")
+    call.explain("Child terminated, releasing lock")
     return child.returncode
 
 
@@ -223,49 +197,8 @@ def _monitor(
 
 
 def _release(call: Invocation, holder: Holder) -> None:
-    try:
+    with fails_as("Lock release failed"):
         holder.release()
-    except RegistryError as problem:
-        raise CommandError(f"Lock release failed: {problem}") from problem
-    try:
+    with fails_as("Lock cleanup failed"):
         cleaned = holder.clean_up()
-    except RegistryError as problem:
-        raise CommandError(f"Lock cleanup failed: {problem}") from problem
-    _verbose(call, "Cleanup succeeded" if cleaned else "Cleanup aborted, lock in use")
-
-
-def _verbose(call: Invocation, text: str) -> None:
-    if call["verbose"]:
-        say_now(text)
-
-
-COMMANDS: dict[str, Any] = {
-    "lock": CommandSpec(
-        "lock",
-        "prefix child...",
-        "Takes a lock, or with -n one of several places, runs a program and releases the\n"
-        "lock when it ends. If the lock is lost, the program gets SIGTERM, and SIGKILL after 5 s.\n"
-        "Its environment contains CONSUL_LOCK_HELD=true.\n\n"
-        "  registry lock jobs/cleanup ./cleanup.sh\n"
-        "  registry lock -n=3 jobs/import ./import.sh",
-        lock,
-        (
-            Flag("child-exit-code", "Exit with status 2 if the program fails.", boolean, False),
-            Flag("monitor-retry", "Failed checks of the lock to tolerate; default 3.", integer, 3),
-            Flag("n", "How many may hold it at once; more than 1 is a semaphore.", integer, 1),
-            Flag("name", "Name of the session.", default=""),
-            Flag("pass-stdin", "Pass standard input to the program.", boolean, False),
-            Flag("shell", "Run the program through a shell; default true.", boolean, True),
-            Flag(
-                "timeout",
-                "Give up if the lock is not acquired in this time; 0 waits without limit.",
-                duration,
-                0,
-                metavar="duration",
-            ),
-            Flag("try", "Old name of -timeout.", duration, 0, metavar="duration"),
-            Flag("verbose", "Print each step.", boolean, False),
-        ),
-        takes_program=True,
-    ),
-}
+    call.explain("Cleanup succeeded" if cleaned else "Cleanup aborted, lock in use")

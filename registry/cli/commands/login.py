@@ -4,13 +4,28 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import CommandError, CommandSpec, Invocation, file_error, say
-from registry.errors import RegistryError
-from registry.goflags import Flag, pair
+from registry.cli.command import (
+    CommandError,
+    Invocation,
+    command,
+    fails_as,
+    file_error,
+    file_fails_as,
+)
+from registry.goflags import Flag, pairs_flag
 from registry.private_files import open_private
 
 
-def login(call: Invocation) -> int:
+@command(
+    "login [options]",
+    Flag("bearer-token-file", "File that holds the bearer token.", default=""),
+    pairs_flag("meta", "Metadata of the token; repeatable."),
+    Flag("method", "Name of the auth method.", default=""),
+    Flag("token-sink-file", "File to write the token into.", default=""),
+    Flag("type", "Accepted for compatibility; has no effect.", default=""),
+)
+def login(call: Invocation) -> None:
+    """Exchanges a bearer token of an auth method for an ACL token, and writes that to a file."""
     for flag in ("method", "token-sink-file", "bearer-token-file"):
         if not call[flag]:
             raise CommandError(f"Missing required '-{flag}' flag")
@@ -20,12 +35,14 @@ def login(call: Invocation) -> int:
     }
     if call["meta"]:
         body["Meta"] = dict(call["meta"])
-    try:
+    with fails_as("Error logging in"):
         token = call.client.request("POST", "/v1/acl/login", json_body=body).json()
-    except RegistryError as problem:
-        raise CommandError(f"Error logging in: {problem}") from problem
-    _write_secret(call["token-sink-file"], token["SecretID"])
-    return 0
+    sink = call["token-sink-file"]
+    with (
+        file_fails_as("Error writing token to file sink", sink),
+        open(sink, "w", opener=open_private) as file,
+    ):
+        file.write(token["SecretID"])
 
 
 def _bearer_token(path: str) -> str:
@@ -41,46 +58,9 @@ def _bearer_token(path: str) -> str:
     return token
 
 
-def _write_secret(path: str, secret: str) -> None:
-    """Write the secret to a file that only the user can read."""
-    try:
-        with open(path, "w", opener=open_private) as file:
-            file.write(secret)
-    except OSError as problem:
-        reason = file_error(path, problem)
-        raise CommandError(f"Error writing token to file sink: {reason}") from problem
-
-
-def logout(call: Invocation) -> int:
-    try:
+@command("logout [options]")
+def logout(call: Invocation) -> None:
+    """Destroys the token of this request, which must come from login."""
+    with fails_as("Error destroying token"):
         call.client.request("POST", "/v1/acl/logout")
-    except RegistryError as problem:
-        raise CommandError(f"Error destroying token: {problem}") from problem
-    say("Token destroyed")
-    return 0
-
-
-COMMANDS = {
-    "login": CommandSpec(
-        "login",
-        "",
-        "Exchanges a bearer token of an auth method for an ACL token, and writes that to a file.",
-        login,
-        (
-            Flag("bearer-token-file", "File that holds the bearer token.", default=""),
-            Flag(
-                "meta",
-                "Metadata of the token; repeatable.",
-                pair,
-                repeat=True,
-                metavar="key=value",
-            ),
-            Flag("method", "Name of the auth method.", default=""),
-            Flag("token-sink-file", "File to write the token into.", default=""),
-            Flag("type", "Accepted for compatibility; has no effect.", default=""),
-        ),
-    ),
-    "logout": CommandSpec(
-        "logout", "", "Destroys the token of this request, which must come from login.", logout
-    ),
-}
+    print("Token destroyed")

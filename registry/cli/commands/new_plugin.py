@@ -8,7 +8,7 @@ from pathlib import Path
 from string import Template
 from typing import NamedTuple
 
-from registry.cli.command import PROGRAM, CommandError, Invocation, only_argument, say
+from registry.cli.command import PROGRAM, CommandError, Invocation, command
 from registry.goflags import Flag
 
 TEMPLATES = Path(__file__).parents[1] / "plugin_template"
@@ -52,17 +52,10 @@ PARTS = {
 
 #: The hooks of `settings.py`, in the order of the hook reference.
 _LIFE = ("registry_settings", "registry_start", "registry_stop")
-#: The order of hooks in reports.
-_ORDER = (
-    *_LIFE,
-    "registry_storage_engines",
-    "registry_check_types",
-    "registry_change_sinks",
-    "registry_http_routes",
-    "registry_cli_commands",
-)
 
-FLAGS = (
+
+@command(
+    "plugins new [options] NAME",
     Flag(
         "with",
         f"What the package contributes, comma-separated: {', '.join(PARTS)}. Default: check",
@@ -70,11 +63,14 @@ FLAGS = (
         metavar="parts",
     ),
     Flag("dir", "Directory to write the package into; default: this one.", default="."),
+    http="",
+    flags_anywhere=True,
 )
-
-
-def new(call: Invocation) -> int:
-    name = only_argument(call, "NAME").removeprefix("registry-")
+def new(call: Invocation) -> None:
+    """Creates a package registry-NAME: a working plugin with settings and tests, as a starting
+    point. An existing directory is not changed.
+    """
+    name = call.only_argument("NAME").removeprefix("registry-")
     parts = list(dict.fromkeys(part.strip() for part in call["with"].split(",") if part.strip()))
     _validate(name, parts)
     root = Path(call["dir"]) / f"registry-{name}"
@@ -86,9 +82,8 @@ def new(call: Invocation) -> int:
         target = root / path
         target.parent.mkdir(exist_ok=True)
         target.write_text(text, encoding="utf-8")
-    say(f"Created {root}. To try it:\n")
-    say(f"    cd {root}\n    pip install -e '.[test]'\n    pytest\n    {PROGRAM} plugins check")
-    return 0
+    print(f"Created {root}. To try it:\n")
+    print(f"    cd {root}\n    pip install -e '.[test]'\n    pytest\n    {PROGRAM} plugins check")
 
 
 def _validate(name: str, parts: Iterable[str]) -> None:
@@ -108,17 +103,19 @@ def _validate(name: str, parts: Iterable[str]) -> None:
 
 def files(name: str, parts: Iterable[str]) -> Iterator[tuple[Path, str]]:
     """Each file of the package: its path and its text."""
+    from registry.plugins.collection import HOOK_NAMES  # in the order of reports
+
     key = name.replace("-", "_")
     module = f"registry_{key}"
     modules = sorted({"settings", *parts})
     hooks = {part: (PARTS[part].hook,) for part in parts} | {"settings": _LIFE}
-    implemented = [hook for hook in _ORDER if any(hook in each for each in hooks.values())]
+    implemented = [hook for hook in HOOK_NAMES if any(hook in each for each in hooks.values())]
     words = {
         "name": name,
         "key": key,
         "module": module,
         "distribution": f"registry-{name}",
-        "hooks": _lines(implemented, 8, quote='"'),
+        "hooks": _lines(implemented, 8),
     }
     words["sections"] = "".join(
         f"\n{Template(PARTS[part].readme).substitute(words)}\n" for part in parts
@@ -145,11 +142,11 @@ def _package(
         f'"""A plugin for the registry: {name}."""\n\n'
         "from __future__ import annotations\n\n"
         f'{imports}\n__version__ = "0.1.0"\n\n'
-        f"__all__ = [{_lines(sorted(implemented), 4, quote=chr(34))}]\n"
+        f"__all__ = [{_lines(sorted(implemented), 4)}]\n"
     )
 
 
-def _lines(words: Iterable[str], indent: int, *, quote: str) -> str:
+def _lines(words: Iterable[str], indent: int) -> str:
     """The items of a Python list, one per line."""
-    inner = "".join(f"\n{' ' * indent}{quote}{word}{quote}," for word in words)
+    inner = "".join(f'\n{" " * indent}"{word}",' for word in words)
     return f"{inner}\n{' ' * (indent - 4)}"

@@ -1,4 +1,4 @@
-"""`plugins list`, `info`, `check` and `new`, and the commands that plugins provide."""
+"""`plugins list`, `info` and `check`, and the commands that plugins provide."""
 
 from __future__ import annotations
 
@@ -7,21 +7,12 @@ import json
 import logging
 import shutil
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from registry.cli.command import (
-    PROGRAM,
-    CommandError,
-    CommandSpec,
-    Invocation,
-    only_argument,
-    say,
-    table,
-)
-from registry.cli.commands import new_plugin
-from registry.errors import RegistryError
+from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as
+from registry.cli.output import table
 
 if TYPE_CHECKING:
     from registry.hooks import CliCommand
@@ -36,13 +27,12 @@ _HOOKS_MIN = 20
 _NO_TERMINAL = (1 << 16, 24)
 
 
-def plugins_list(call: Invocation) -> int:
-    try:
+@command("plugins list [options]", http="client", flags_anywhere=True)
+def plugins_list(call: Invocation) -> None:
+    """Lists the agent's plugins, built-in ones included, with their hooks and errors."""
+    with fails_as("Error listing plugins"):
         found = call.client.get("/v1/agent/plugins").json()
-    except RegistryError as problem:
-        raise CommandError(f"Error listing plugins: {problem}") from problem
-    say(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns))
-    return 0
+    print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns))
 
 
 def listing(plugins: Sequence[dict[str, Any]], width: int) -> str:
@@ -51,36 +41,29 @@ def listing(plugins: Sequence[dict[str, Any]], width: int) -> str:
     Hooks are wrapped so that lines have at most `width` characters, if the other columns leave
     enough room.
     """
-    rows = [["Plugin", "Version", "Calls", "Errors", "Hooks"]]
-    hooks = []
-    for plugin in plugins:
-        rows.append(
-            [
-                plugin["Name"],
-                plugin["Version"] or "-",
-                str(plugin["Calls"]),
-                str(plugin["ErrorCount"]),
-            ]
-        )
-        hooks.append(", ".join(hook.removeprefix(_PREFIX) for hook in plugin["Hooks"]))
-    used = sum(max(len(row[at]) for row in rows) + 2 for at in range(4))
-    lines = [rows[0]]
-    for row, text in zip(rows[1:], hooks, strict=True):
+    lines = [["Plugin", "Version", "Calls", "Errors", "Hooks"]]
+    rows = [
+        [plugin["Name"], plugin["Version"] or "-", str(plugin["Calls"]), str(plugin["ErrorCount"])]
+        for plugin in plugins
+    ]
+    used = sum(max(len(row[at]) for row in lines + rows) + 2 for at in range(4))
+    for row, plugin in zip(rows, plugins, strict=True):
+        text = ", ".join(hook.removeprefix(_PREFIX) for hook in plugin["Hooks"])
         first, *more = textwrap.wrap(text, max(width - used, _HOOKS_MIN)) or ["-"]
         lines += [[*row, first], *(["", "", "", "", line] for line in more)]
     return table(lines)
 
 
-def info(call: Invocation) -> int:
-    name = only_argument(call, "NAME")
-    try:
+@command("plugins info [options] NAME", http="client", flags_anywhere=True)
+def info(call: Invocation) -> None:
+    """Shows one plugin of the agent: its source, its hooks and its errors."""
+    name = call.only_argument("NAME")
+    with fails_as("Error listing plugins"):
         found = call.client.get("/v1/agent/plugins").json()
-    except RegistryError as problem:
-        raise CommandError(f"Error listing plugins: {problem}") from problem
     for plugin in found:
         if plugin["Name"] == name:
             _describe(plugin)
-            return 0
+            return
     raise CommandError(f"The agent has no plugin {name} (see {PROGRAM} plugins list)")
 
 
@@ -94,7 +77,7 @@ def _describe(plugin: dict[str, Any]) -> None:
         *(["Hook", f"{hook}{_when(plugin, hook)}"] for hook in plugin["Hooks"]),
         *(["Error", str(error)] for error in plugin["Errors"]),
     ]
-    say(table(rows))
+    print(table(rows))
 
 
 def _when(plugin: dict[str, Any], hook: str) -> str:
@@ -109,8 +92,12 @@ def _settings(plugin: dict[str, Any]) -> list[list[str]]:
     return [["Setting", f"{name} = {json.dumps(value)}"] for name, value in settings.items()]
 
 
+@command("plugins check [options] [DIRECTORY...]", http="", flags_anywhere=True)
 def check(call: Invocation) -> int:
-    """Load plugins as an agent would. Returns 1 if one of them has errors."""
+    """Loads the installed plugins and those in the given directories, as an agent would.
+    Shows them with all their contributions. Opens their storage engines in a temporary
+    directory. Exits with status 1 if one of them has errors.
+    """
     from pathlib import Path
 
     from registry.plugins import Plugins
@@ -121,7 +108,7 @@ def check(call: Invocation) -> int:
     loaded = plugins.report()
     for number, plugin in enumerate(loaded):
         if number:
-            say("")
+            print()
         _describe(plugin)
     return 1 if any(plugin["Errors"] for plugin in loaded) else 0
 
@@ -129,7 +116,7 @@ def check(call: Invocation) -> int:
 def cli_commands() -> dict[str, CliCommand]:
     """The commands of the installed plugins, by name."""
     with installed_plugins() as plugins:
-        return {command.name: command for command in plugins.cli_commands()}
+        return {each.name: each for each in plugins.cli_commands()}
 
 
 @contextmanager
@@ -153,63 +140,12 @@ def _without_traceback(record: logging.LogRecord) -> bool:
     return True
 
 
-def find_command(words: list[str]) -> Callable[[], int] | None:
-    """A function that runs these words as a plugin's command, or None if no plugin has it."""
-    commands = cli_commands()
-    for length in range(min(3, len(words)), 0, -1):
-        if command := commands.get(" ".join(words[:length])):
-            return lambda: _run(command, words[length:])
-    return None
-
-
-def _run(command: CliCommand, words: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog=f"{PROGRAM} {command.name}", description=command.help)
-    command.configure(parser)
+def run_command(found: CliCommand, words: list[str]) -> int:
+    """Run the command of a plugin with these arguments."""
+    parser = argparse.ArgumentParser(prog=f"{PROGRAM} {found.name}", description=found.help)
+    found.configure(parser)
     try:
         parsed = parser.parse_args(words)
     except SystemExit as end:
         return 1 if end.code else 0  # argparse has printed the reason
-    return command.run(parsed)
-
-
-COMMANDS = {
-    "plugins list": CommandSpec(
-        "plugins list",
-        "",
-        "Lists the agent's plugins, built-in ones included, with their hooks and errors.",
-        plugins_list,
-        (),
-        "client",
-        flags_anywhere=True,
-    ),
-    "plugins info": CommandSpec(
-        "plugins info",
-        "NAME",
-        "Shows one plugin of the agent: its source, its hooks and its errors.",
-        info,
-        (),
-        "client",
-        flags_anywhere=True,
-    ),
-    "plugins check": CommandSpec(
-        "plugins check",
-        "[DIRECTORY...]",
-        "Loads the installed plugins and those in the given directories, as an agent would.\n"
-        "Shows them with all their contributions. Opens their storage engines in a temporary\n"
-        "directory. Exits with status 1 if one of them has errors.",
-        check,
-        (),
-        "",
-        flags_anywhere=True,
-    ),
-    "plugins new": CommandSpec(
-        "plugins new",
-        "NAME",
-        "Creates a package registry-NAME: a working plugin with settings and tests, as a starting\n"
-        "point. An existing directory is not changed.",
-        new_plugin.new,
-        new_plugin.FLAGS,
-        "",
-        flags_anywhere=True,
-    ),
-}
+    return found.run(parsed)

@@ -12,52 +12,66 @@ import base64
 import contextlib
 import json
 import sys
-import threading
 import time
-from collections.abc import Iterator
 from typing import Any
 
 from registry.cli.command import (
     PROGRAM,
     CommandError,
-    CommandSpec,
     Invocation,
     UsageError,
-    duration,
-    ended_by_signals,
-    say,
-    say_now,
-    say_outline,
+    command,
+    duration_flag,
+    fails_as,
 )
 from registry.cli.commands.event import FILTER_FLAGS, fire, validated_filters
+from registry.cli.holders import SLACK_SECONDS, live_session
+from registry.cli.output import say_now, say_outline
+from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean
+from registry.goflags import Flag, switch
 
 EVENT = "_rexec"
-SESSION_TTL_SECONDS = 15
-#: How much longer than the wait of a read its answer may take.
-SLACK_SECONDS = 10.0
+NO_SESSION = "Failed to create session"
 
 
+@command(
+    "exec [options] [-/command...]",
+    *FILTER_FLAGS,
+    Flag("prefix", 'KV prefix for the job; default "_rexec".', default="_rexec"),
+    switch("shell", "Run the command through a shell; default true.", default=True),
+    switch("verbose", "Print each step."),
+    duration_flag("wait", "Stop after this time without results; default 2s.", default_s=2),
+    duration_flag(
+        "wait-repl", "Pause for the job to reach all servers; default 200ms.", default_s=0.2
+    ),
+    takes_program=True,
+)
 def exec_(call: Invocation) -> int:
+    """Runs a command on all nodes, or on those that match, and prints their output. With - the
+    command is a script on standard input. Agents take part only if they are configured
+    with "disable_remote_exec": false.
+
+    $ registry exec -service=web uptime
+    """
     job = _job(call)
     filters = validated_filters(call)
     started = time.monotonic()
     try:
         with ended_by_signals(), _session(call) as session_id:
             prefix = f"{call['prefix']}/{session_id}"
-            _explain(call, f"Created remote execution session: {session_id}")
+            call.explain(f"Created remote execution session: {session_id}")
             path = key_path("/v1/kv", f"{prefix}/job")
             if not call.client.put(path, {"acquire": session_id}, json_body=job).json():
                 raise CommandError(f"Failed to create job file: failed to acquire key {prefix}/job")
-            _explain(call, "Uploaded remote execution spec")
+            call.explain("Uploaded remote execution spec")
             try:
                 # Agents may read the job from a server that lags slightly behind.
                 time.sleep(max(0, call["wait-repl"]) / 1e9)
                 note = {"Prefix": call["prefix"], "Session": session_id}
-                event = fire(call.client, EVENT, filters, json.dumps(note).encode())
-                _explain(call, f"Fired remote execution event: {event['ID']}")
+                event_id = fire(call.client, EVENT, filters, json.dumps(note).encode())
+                call.explain(f"Fired remote execution event: {event_id}")
                 results = Results(call, prefix)
                 results.follow()
             finally:
@@ -67,8 +81,8 @@ def exec_(call: Invocation) -> int:
         raise CommandError(f"Failed to run the command: {problem}") from problem
     except KeyboardInterrupt:
         return 1  # the nodes finish the commands that they have started
-    say(f"{results.exited} / {results.acked} node(s) completed / acknowledged")
-    _explain(call, f"Completed in {time.monotonic() - started:.2f} seconds")
+    print(f"{results.exited} / {results.acked} node(s) completed / acknowledged")
+    call.explain(f"Completed in {time.monotonic() - started:.2f} seconds")
     return 2 if results.failed or results.exited < results.acked else 0
 
 
@@ -90,47 +104,24 @@ def _job(call: Invocation) -> dict[str, Any]:
     return job
 
 
-@contextlib.contextmanager
-def _session(call: Invocation) -> Iterator[str]:
-    """Create a session and keep it alive; for another datacenter, on the node of a server there."""
+def _session(call: Invocation) -> contextlib.AbstractContextManager[str]:
+    """The session of the job; for another datacenter, on the node of a server there."""
     facts = call.agent_facts()["Config"]
-    body: dict[str, Any] = {
-        "Name": f"Remote Exec via {facts['NodeName']}@{facts['Datacenter']}",
-        "Behavior": "delete",
-        "TTL": f"{SESSION_TTL_SECONDS}s",
-    }
-    try:
-        if call["datacenter"] not in ("", facts["Datacenter"]):
-            body["Node"] = _remote_server(call)
-        session_id = str(call.client.put("/v1/session/create", json_body=body).json()["ID"])
-    except RegistryError as problem:
-        raise CommandError(f"Failed to create session: {problem}") from problem
-    over = threading.Event()
-    threading.Thread(target=_renew, args=(call, session_id, over), daemon=True).start()
-    try:
-        yield session_id
-    finally:
-        over.set()
-        with contextlib.suppress(RegistryError):
-            call.client.put(f"/v1/session/destroy/{session_id}")
+    name = f"Remote Exec via {facts['NodeName']}@{facts['Datacenter']}"
+    fields = {"Name": name, "Behavior": "delete"}
+    if call["datacenter"] not in ("", facts["Datacenter"]):
+        fields["Node"] = _remote_server(call)
+    return live_session(call.client, fields, NO_SESSION)
 
 
 def _remote_server(call: Invocation) -> str:
     """The node name of a server in the requested datacenter. Raises `CommandError`."""
-    failure = f"Failed to create session: Failed to find {PROGRAM} server in remote datacenter"
-    try:
+    failure = f"{NO_SESSION}: Failed to find {PROGRAM} server in remote datacenter"
+    with fails_as(failure):
         found = call.client.get("/v1/health/service/consul", {"passing": True}).json()
-    except RegistryError as problem:
-        raise CommandError(f"{failure}: {problem}") from problem
     if not found:
         raise CommandError(failure)
     return str(found[0]["Node"]["Node"])
-
-
-def _renew(call: Invocation, session_id: str, over: threading.Event) -> None:
-    while not over.wait(SESSION_TTL_SECONDS / 3):
-        with contextlib.suppress(RegistryError):
-            call.client.put(f"/v1/session/renew/{session_id}", timeout=SESSION_TTL_SECONDS / 3)
 
 
 class Results:
@@ -170,7 +161,7 @@ class Results:
         node, _, what = key.removeprefix(f"{self._prefix}/").partition("/")
         if what == "ack":
             self.acked += 1
-            _verbose(self._call, f"{node}: acknowledged")
+            self._call.explain(f"==> {node}: acknowledged")
         elif what == "exit":
             self._handle_exit(node, self._call.client.kv_get(key))
         elif what.startswith("out/"):
@@ -190,7 +181,7 @@ class Results:
 
     def _handle_output(self, node: str, value: bytes | None) -> None:
         if not value:
-            _verbose(self._call, f"{node}: heartbeat received")
+            self._call.explain(f"==> {node}: heartbeat received")
             return
         for line in value.decode("utf-8", "surrogateescape").split("\n"):
             say_now(f"    {node}: {line}")
@@ -199,48 +190,3 @@ class Results:
 def _rank(key: str) -> tuple[int, str]:
     """Sort the exit of a node after its output."""
     return (key.endswith("/exit"), key)
-
-
-def _explain(call: Invocation, text: str) -> None:
-    if call["verbose"]:
-        say_now(text)
-
-
-def _verbose(call: Invocation, text: str) -> None:
-    """Print what a node does, if -verbose is set."""
-    if call["verbose"]:
-        say_outline(text)
-
-
-COMMANDS = {
-    "exec": CommandSpec(
-        "exec",
-        "[-/command...]",
-        "Runs a command on all nodes, or on those that match, and prints their output. With - the\n"
-        "command is a script on standard input. Agents take part only if they are configured\n"
-        'with "disable_remote_exec": false.\n\n'
-        "  registry exec -service=web uptime",
-        exec_,
-        (
-            *FILTER_FLAGS,
-            Flag("prefix", 'KV prefix for the job; default "_rexec".', default="_rexec"),
-            Flag("shell", "Run the command through a shell; default true.", boolean, True),
-            Flag("verbose", "Print each step.", boolean, False),
-            Flag(
-                "wait",
-                "Stop after this time without results; default 2s.",
-                duration,
-                2_000_000_000,
-                metavar="duration",
-            ),
-            Flag(
-                "wait-repl",
-                "Pause for the job to reach all servers; default 200ms.",
-                duration,
-                200_000_000,
-                metavar="duration",
-            ),
-        ),
-        takes_program=True,
-    ),
-}

@@ -4,33 +4,34 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import CommandError, CommandSpec, Invocation, UsageError, say
-from registry.errors import RegistryError
-from registry.goflags import Flag, boolean
+from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
+from registry.goflags import switch
 
 
-def rtt(call: Invocation) -> int:
+@command(
+    "rtt [options] node1 [node2]",
+    switch("wan", "Between servers of different datacenters."),
+    http="client",
+)
+def rtt(call: Invocation) -> None:
+    """Estimates the round-trip time between two nodes, or between a node and the agent's own.
+    With -wan nodes are named with their datacenter: name.datacenter
+    """
     if not 1 <= len(call.arguments) <= 2:
         raise UsageError("One or two node names must be specified")
     names = list(call.arguments)
     find = _find_wan if call["wan"] else _find_lan
     if len(names) == 1:
         names.append(_own_name(call))
-    try:
+    with fails_as("Error getting coordinates"):
         first, second = find(call, names)
-    except RegistryError as problem:
-        raise CommandError(f"Error getting coordinates: {problem}") from problem
     pool = "WAN" if call["wan"] else "LAN"
     estimate = distance_s(first, second) * 1000
-    say(f"Estimated {names[0]} <-> {names[1]} rtt: {estimate:.3f} ms (using {pool} coordinates)")
-    return 0
+    print(f"Estimated {names[0]} <-> {names[1]} rtt: {estimate:.3f} ms (using {pool} coordinates)")
 
 
 def _own_name(call: Invocation) -> str:
-    try:
-        config = call.client.get("/v1/agent/self").json()["Config"]
-    except RegistryError as problem:
-        raise CommandError(f"Unable to look up agent info: {problem}") from problem
+    config = call.agent_facts("Unable to look up agent info")["Config"]
     name: str = config["NodeName"]
     return f"{name}.{config['Datacenter']}" if call["wan"] else name
 
@@ -77,16 +78,3 @@ def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
         for shown in (first, second)
     )
     return one.distance(other)
-
-
-COMMANDS = {
-    "rtt": CommandSpec(
-        "rtt",
-        "node1 [node2]",
-        "Estimates the round-trip time between two nodes, or between a node and the agent's own.\n"
-        "With -wan nodes are named with their datacenter: name.datacenter",
-        rtt,
-        (Flag("wan", "Between servers of different datacenters.", boolean, False),),
-        "client",
-    ),
-}

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Set
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from registry.cli.command import CommandError, CommandSpec, Invocation, say
+from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.commands.plugins import installed_plugins
 from registry.client import key_path
 from registry.errors import RegistryError
-from registry.goflags import Flag, integer, pair
+from registry.goflags import Flag, integer, pairs_flag
 
 if TYPE_CHECKING:
     from registry.plugins import Plugins
@@ -18,7 +18,23 @@ if TYPE_CHECKING:
 ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
 
 
-def register(call: Invocation) -> int:
+@command(
+    "services register [options] [FILE...]",
+    ID_FLAG,
+    Flag("name", "Name of the service.", default=""),
+    Flag("address", "Address of the service; default: the node's.", default=""),
+    Flag("port", "Port of the service.", integer, 0),
+    Flag("kind", "Kind of the service.", default=""),
+    pairs_flag("meta", "Metadata; repeatable."),
+    Flag("tag", "Tag; repeatable.", repeat=True),
+    pairs_flag("tagged-address", "Further address; repeatable.", metavar="key=address[:port]"),
+)
+def register(call: Invocation) -> None:
+    """Registers services with the agent, from definition files or from flags.
+
+    $ registry services register web.json
+    $ registry services register -name=web -port=80
+    """
     addresses = dict(_tagged_address(*given) for given in call["tagged-address"])
     if not call.arguments and not call["name"]:
         raise CommandError("Service registration requires at least one argument or flags.")
@@ -27,15 +43,14 @@ def register(call: Invocation) -> int:
     bodies = _from_files(call.arguments) if call.arguments else [_from_flags(call, addresses)]
     for body in bodies:
         name = body.get("Name", "")  # the agent reports a missing name
-        try:
+        with fails_as(f'Error registering service "{name}"'):
             call.client.put("/v1/agent/service/register", json_body=body)
-        except RegistryError as problem:
-            raise CommandError(f'Error registering service "{name}": {problem}') from problem
-        say(f"Registered service: {name}")
-    return 0
+        print(f"Registered service: {name}")
 
 
-def deregister(call: Invocation) -> int:
+@command("services deregister [options] [FILE...]", ID_FLAG)
+def deregister(call: Invocation) -> None:
+    """Deregisters services from the agent: those of definition files, or one by -id."""
     if not call.arguments and not call["id"]:
         raise CommandError("Service deregistration requires at least one argument or -id.")
     if call.arguments and call["id"]:
@@ -46,13 +61,10 @@ def deregister(call: Invocation) -> int:
         names = [(body.get("Name", ""), body.get("ID", "")) for body in bodies]
         found = [(name, given or name) for name, given in names if given or name]
     for name, service_id in found:
-        try:
+        # Existing scripts expect "registering" here, and an empty name with -id.
+        with fails_as(f'Error registering service "{name}"'):
             call.client.put(key_path("/v1/agent/service/deregister", service_id))
-        except RegistryError as problem:
-            # Existing scripts expect "registering" here, and an empty name with -id.
-            raise CommandError(f'Error registering service "{name}": {problem}') from problem
-        say(f"Deregistered service: {service_id}")
-    return 0
+        print(f"Deregistered service: {service_id}")
 
 
 def _from_flags(call: Invocation, addresses: dict[str, Any]) -> dict[str, Any]:
@@ -110,40 +122,3 @@ def _files(paths: list[str], suffixes: Set[str]) -> Iterator[Path]:
             yield from sorted(file for file in path.iterdir() if file.suffix in suffixes)
         else:
             yield path
-
-
-FLAGS = (
-    ID_FLAG,
-    Flag("name", "Name of the service.", default=""),
-    Flag("address", "Address of the service; default: the node's.", default=""),
-    Flag("port", "Port of the service.", integer, 0),
-    Flag("kind", "Kind of the service.", default=""),
-    Flag("meta", "Metadata; repeatable.", pair, repeat=True, metavar="key=value"),
-    Flag("tag", "Tag; repeatable.", repeat=True),
-    Flag(
-        "tagged-address",
-        "Further address; repeatable.",
-        pair,
-        repeat=True,
-        metavar="key=address[:port]",
-    ),
-)
-
-COMMANDS = {
-    "services register": CommandSpec(
-        "services register",
-        "[FILE...]",
-        "Registers services with the agent, from definition files or from flags.\n\n"
-        "  registry services register web.json\n"
-        "  registry services register -name=web -port=80",
-        register,
-        FLAGS,
-    ),
-    "services deregister": CommandSpec(
-        "services deregister",
-        "[FILE...]",
-        "Deregisters services from the agent: those of definition files, or one by -id.",
-        deregister,
-        (ID_FLAG,),
-    ),
-}

@@ -19,16 +19,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from registry.cli.command import (
-    CommandError,
-    CommandSpec,
-    Invocation,
-    file_error,
-    only_argument,
-    say,
-    table,
-)
-from registry.errors import Corrupt, RegistryError
+from registry.cli.command import Invocation, command, fails_as, file_fails_as
+from registry.cli.output import table
+from registry.errors import Corrupt
 from registry.private_files import open_private
 
 _PIECE_BYTES = 1 << 20
@@ -41,49 +34,51 @@ _GZIP_HEAD_BYTES = 10
 
 _HASHED = ("meta.json", "state.bin")
 
+_CANNOT_OPEN = "Error opening snapshot file"
 
-def save(call: Invocation) -> int:
-    """Save a snapshot. It is renamed to FILE at the end, so FILE is never partial."""
-    path = Path(only_argument(call, "FILE"))
-    partial = path.with_name(f"{path.name}.unverified")
+
+@command("snapshot save [options] FILE")
+def save(call: Invocation) -> None:
+    """Saves the whole replicated state to a file: keys, catalog, sessions, queries and more.
+
+    $ registry snapshot save backup.snap
+    """
+    path = Path(call.only_argument("FILE"))
+    partial = path.with_name(f"{path.name}.unverified")  # so that FILE is never partial
     try:
-        _download(call, partial)
-        try:
-            meta = verify(partial)
-        except Corrupt as problem:
-            raise CommandError(f"Error verifying snapshot file: {problem}") from problem
-        partial.replace(path)
-    except OSError as problem:
-        reason = file_error(str(path), problem)
-        raise CommandError(f"Error writing unverified snapshot file: {reason}") from problem
+        with file_fails_as("Error writing unverified snapshot file", str(path)):
+            _download(call, partial)
+            with fails_as("Error verifying snapshot file"):
+                meta = verify(partial)
+            partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)
-    say(f"Saved and verified snapshot to index {meta['Index']}")
-    return 0
+    print(f"Saved and verified snapshot to index {meta['Index']}")
 
 
 def _download(call: Invocation, partial: Path) -> None:
     with open(partial, "wb", opener=open_private) as file:
-        try:
+        with fails_as("Error saving snapshot"):
             for piece in call.client.stream("/v1/snapshot"):
                 file.write(piece)
-        except RegistryError as problem:
-            raise CommandError(f"Error saving snapshot: {problem}") from problem
         file.flush()
         os.fsync(file.fileno())
 
 
-def restore(call: Invocation) -> int:
-    path = only_argument(call, "FILE")
-    try:
-        with open(path, "rb") as file, _progress(file):
-            call.client.put("/v1/snapshot", body=file)
-    except OSError as problem:
-        raise _cannot_open(path, problem) from problem
-    except RegistryError as problem:
-        raise CommandError(f"Error restoring snapshot: {problem}") from problem
-    say("Restored snapshot")
-    return 0
+@command("snapshot restore [options] FILE")
+def restore(call: Invocation) -> None:
+    """Replaces the replicated state with that of a snapshot file. All changes since the file
+    was saved are lost.
+    """
+    path = call.only_argument("FILE")
+    with (
+        file_fails_as(_CANNOT_OPEN, path),
+        fails_as("Error restoring snapshot"),
+        open(path, "rb") as file,
+        _progress(file),
+    ):
+        call.client.put("/v1/snapshot", body=file)
+    print("Restored snapshot")
 
 
 @contextmanager
@@ -114,21 +109,14 @@ def say_progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def inspect(call: Invocation) -> int:
-    path = only_argument(call, "FILE")
-    try:
+@command("snapshot inspect [options] FILE", http="")
+def inspect(call: Invocation) -> None:
+    """Verifies a snapshot file and shows its metadata."""
+    path = call.only_argument("FILE")
+    with file_fails_as(_CANNOT_OPEN, path), fails_as("Error verifying snapshot"):
         meta = verify(Path(path))
-    except OSError as problem:
-        raise _cannot_open(path, problem) from problem
-    except Corrupt as problem:
-        raise CommandError(f"Error verifying snapshot: {problem}") from problem
     names = ("ID", "Size", "Index", "Term", "Version")
-    say(table([[name, str(meta[name])] for name in names], gap=6))
-    return 0
-
-
-def _cannot_open(path: str, problem: OSError) -> CommandError:
-    return CommandError(f"Error opening snapshot file: {file_error(path, problem)}")
+    print(table([[name, str(meta[name])] for name in names], gap=6))
 
 
 def verify(path: Path) -> dict[str, Any]:
@@ -178,29 +166,3 @@ def _read(archive: tarfile.TarFile) -> tuple[dict[str, str], dict[str, str]]:
                 text += piece
         texts[entry.name], sums[entry.name] = text.decode("utf-8", "replace"), whole.hexdigest()
     return texts, sums
-
-
-COMMANDS = {
-    "snapshot save": CommandSpec(
-        "snapshot save",
-        "FILE",
-        "Saves the whole replicated state to a file: keys, catalog, sessions, queries and more.\n\n"
-        "  registry snapshot save backup.snap",
-        save,
-    ),
-    "snapshot restore": CommandSpec(
-        "snapshot restore",
-        "FILE",
-        "Replaces the replicated state with that of a snapshot file. All changes since the file\n"
-        "was saved are lost.",
-        restore,
-    ),
-    "snapshot inspect": CommandSpec(
-        "snapshot inspect",
-        "FILE",
-        "Verifies a snapshot file and shows its metadata.",
-        inspect,
-        (),
-        "",
-    ),
-}

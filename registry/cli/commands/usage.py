@@ -5,16 +5,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from registry.cli.command import CommandError, CommandSpec, Invocation, say, table
-from registry.errors import RegistryError
-from registry.goflags import Flag, boolean
+from registry.cli.command import Invocation, command, fails_as
+from registry.cli.output import table
+from registry.goflags import switch
 
 #: The cells of one table row.
 UsageRow = tuple[Any, ...]
 
 
-def instances(call: Invocation) -> int:
-    """Print the counts of one datacenter, or of all."""
+@command(
+    "operator usage instances [options]",
+    switch("all-datacenters", "Count in all datacenters, not in one."),
+    switch("billable", "Show only instances outside of a service mesh."),
+    switch("connect", "Show only instances in a service mesh."),
+    no_client="Error initializing client",
+)
+def instances(call: Invocation) -> None:
+    """Counts nodes, services and service instances."""
     found = _usage(call)
     is_wide: bool = call["all-datacenters"]
     rows: list[UsageRow]
@@ -38,21 +45,18 @@ def instances(call: Invocation) -> int:
         ]
         columns = ("Type", "Service instances")
         parts.append(_section("Connect Services", columns, rows, is_wide=is_wide))
-    say("\n\n".join(parts))
-    return 0
+    print("\n\n".join(parts))
 
 
 def _usage(call: Invocation) -> dict[str, dict[str, Any]]:
     """The counts by datacenter. The agent returns one datacenter per request."""
     found: dict[str, dict[str, Any]] = {}
-    try:
+    with fails_as("Error fetching usage information"):
         names: list[str | None] = [None]
         if call["all-datacenters"]:
             names = call.client.get("/v1/catalog/datacenters").json()
         for name in names:
             found |= call.client.get("/v1/operator/usage", {"dc": name}).json()["Usage"]
-    except RegistryError as problem:
-        raise CommandError(f"Error fetching usage information: {problem}") from problem
     return found
 
 
@@ -67,19 +71,3 @@ def _section(title: str, columns: Sequence[str], rows: Sequence[UsageRow], *, is
         lines += [("",) * len(totals), ("Total", *totals[1:])]
     cells = [[str(cell) for cell in line[not is_wide :]] for line in lines]
     return f"{title}\n{table(cells)}"
-
-
-COMMANDS = {
-    "operator usage instances": CommandSpec(
-        "operator usage instances",
-        "",
-        "Counts nodes, services and service instances.",
-        instances,
-        (
-            Flag("all-datacenters", "Count in all datacenters, not in one.", boolean, False),
-            Flag("billable", "Show only instances outside of a service mesh.", boolean, False),
-            Flag("connect", "Show only instances in a service mesh.", boolean, False),
-        ),
-        no_client="Error initializing client",
-    ),
-}

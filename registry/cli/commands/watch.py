@@ -8,23 +8,22 @@ from __future__ import annotations
 import os
 import subprocess
 import time
+from contextlib import suppress
 from typing import Any
 
 from registry.cli.command import (
+    QUERY_FAILED,
     CommandError,
-    CommandSpec,
     Invocation,
     UsageError,
-    ended_by_signals,
-    exit_text,
-    say,
-    say_now,
-    start_error,
-    warn,
+    command,
+    fails_as,
 )
+from registry.cli.output import say_now, warn
+from registry.cli.processes import ended_by_signals, exit_text, start_error
 from registry.client import AgentUnreachable, Response
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean
+from registry.goflags import Flag, boolean, switch
 from registry.watch_views import (
     TYPES,
     WatchError,
@@ -42,9 +41,47 @@ RETRY_SECONDS, RETRY_SECONDS_MAX = 5.0, 180.0
 _FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "stale")
 
 
-def watch(call: Invocation) -> int:
+@command(
+    "watch [options] [child...]",
+    Flag("type", f"What to watch: {', '.join(TYPES[:-1])}.", default=""),
+    Flag("key", "Key, for type key.", default=""),
+    Flag("prefix", "Prefix, for type keyprefix.", default=""),
+    Flag("service", "Service, for types service and checks.", default=""),
+    Flag("tag", "Tag, for type service; repeatable.", repeat=True),
+    Flag("passingonly", "true: only passing instances, for type service.", default=""),
+    Flag("state", "State, for type checks; default any.", default=""),
+    Flag("name", "Event name, for type event.", default=""),
+    switch("stream", "Follow the topics that -topic names."),
+    Flag(
+        "topic",
+        "services, service:NAME, nodes, node:NAME, checks, sessions, key:NAME, "
+        "prefix:NAME or names:PREFIX; repeatable.",
+        repeat=True,
+    ),
+    switch("shell", "Run the program through a shell; default true.", default=True),
+    takes_program=True,
+)
+def watch(call: Invocation) -> None:
+    """Prints a view of the registry once, or runs a program now and on each change, with
+    the view as JSON on its standard input and the index in CONSUL_INDEX and REGISTRY_INDEX.
+
+    $ registry watch -type=key -key=app/port
+    $ registry watch -type=service -service=web ./reload-proxy
+
+    With -stream it follows any number of topics on one connection and prints a line of
+    JSON for each change, starting with the whole current state. A line without Key starts a
+    topic again, and a null Value means that the item was deleted. A program gets the lines
+    on its standard input, all changes of the same moment together.
+
+    $ registry watch -stream -topic=services -topic=prefix:app/
+    """
     if call["stream"] or call["topic"]:
-        return _stream(call)
+        _stream(call)
+    else:
+        _watch_view(call)
+
+
+def _watch_view(call: Invocation) -> None:
     kind = call["type"]
     if not kind:
         raise UsageError("Watch type must be specified")
@@ -59,30 +96,25 @@ def watch(call: Invocation) -> int:
     except WatchError as problem:
         raise CommandError(str(problem)) from problem
     call.agent_facts()
-    try:
-        if not call.arguments:
-            return _print_once(call, kind, path, parameters)
-        with ended_by_signals():
-            return _run_on_change(call, kind, path, parameters)
-    except KeyboardInterrupt:
-        return 0
+    with suppress(KeyboardInterrupt):
+        if call.arguments:
+            with ended_by_signals():
+                _run_on_change(call, kind, path, parameters)
+        else:
+            with fails_as(QUERY_FAILED):
+                answer = _ask(call, path, parameters, 0)
+            print(encode(_data(kind, answer, 0), indent=4))
 
 
-def _stream(call: Invocation) -> int:
+def _stream(call: Invocation) -> None:
     """Print each change of some topics, or pass the changes to a program."""
     if foreign := [name for name in ("type", *_FIELDS) if call[name]]:
         raise UsageError(f"Invalid parameters with -stream: {foreign[0]}")
     if not (call["stream"] and call["topic"]):
         raise UsageError("-stream needs at least one -topic, and -topic needs -stream")
     call.agent_facts()
-    try:
-        with ended_by_signals():
-            _follow_changes(call)
-    except KeyboardInterrupt:
-        return 0
-    except RegistryError as problem:
-        raise CommandError(f"Error querying registry agent: {problem}") from problem
-    return 0
+    with suppress(KeyboardInterrupt), fails_as(QUERY_FAILED), ended_by_signals():
+        _follow_changes(call)
 
 
 def _follow_changes(call: Invocation) -> None:
@@ -125,23 +157,14 @@ def _data(kind: str, answer: Response, seen_index: int) -> Any:
     return view(kind, found)
 
 
-def _print_once(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> int:
-    try:
-        answer = _ask(call, path, parameters, 0)
-    except RegistryError as problem:
-        raise CommandError(f"Error querying registry agent: {problem}") from problem
-    say(encode(_data(kind, answer, 0), indent=4))
-    return 0
-
-
-def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> int:
+def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> None:
     index, failures, last = 0, 0, None
     while True:
         try:
             answer = _ask(call, path, parameters, index)
         except RegistryError as problem:
             if last is None and isinstance(problem, AgentUnreachable):
-                raise CommandError(f"Error querying registry agent: {problem}") from problem
+                raise CommandError(f"{QUERY_FAILED}: {problem}") from problem
             failures += 1
             pause = min(RETRY_SECONDS * failures**2, RETRY_SECONDS_MAX)
             warn(f"Watch errored, retrying in {pause:.0f} s: {problem}")
@@ -172,41 +195,3 @@ def _run_child(call: Invocation, text: str, index: int) -> None:
         raise CommandError(f"Error starting handler: {start_error(words, problem)}") from problem
     if done.returncode:
         raise CommandError(f"Error executing handler: {exit_text(done.returncode)}")
-
-
-COMMANDS = {
-    "watch": CommandSpec(
-        "watch",
-        "[child...]",
-        "Prints a view of the registry once, or runs a program now and on each change, with\n"
-        "the view as JSON on its standard input and the index in CONSUL_INDEX and "
-        "REGISTRY_INDEX.\n\n"
-        "  registry watch -type=key -key=app/port\n"
-        "  registry watch -type=service -service=web ./reload-proxy\n\n"
-        "With -stream it follows any number of topics on one connection and prints a line of\n"
-        "JSON for each change, starting with the whole current state. A line without Key starts a\n"
-        "topic again, and a null Value means that the item was deleted. A program gets the lines\n"
-        "on its standard input, all changes of the same moment together.\n\n"
-        "  registry watch -stream -topic=services -topic=prefix:app/",
-        watch,
-        (
-            Flag("type", f"What to watch: {', '.join(TYPES[:-1])}.", default=""),
-            Flag("key", "Key, for type key.", default=""),
-            Flag("prefix", "Prefix, for type keyprefix.", default=""),
-            Flag("service", "Service, for types service and checks.", default=""),
-            Flag("tag", "Tag, for type service; repeatable.", repeat=True),
-            Flag("passingonly", "true: only passing instances, for type service.", default=""),
-            Flag("state", "State, for type checks; default any.", default=""),
-            Flag("name", "Event name, for type event.", default=""),
-            Flag("stream", "Follow the topics that -topic names.", boolean, default=False),
-            Flag(
-                "topic",
-                "services, service:NAME, nodes, node:NAME, checks, sessions, key:NAME, "
-                "prefix:NAME or names:PREFIX; repeatable.",
-                repeat=True,
-            ),
-            Flag("shell", "Run the program through a shell; default true.", boolean, True),
-        ),
-        takes_program=True,
-    ),
-}

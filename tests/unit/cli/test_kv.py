@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.cli.commands.kv import COMMANDS
+from registry.cli.main import load
 from registry.testing.command_line import RunCommand, Stub
 from registry.testing.process import AgentProcess
 
@@ -345,4 +345,4 @@ def test_only_the_status_of_a_failed_read_is_shown(cli: RunCommand, stub: Stub) 
 
 
 def test_the_help_shows_examples() -> None:
-    assert "registry kv get -recurse app/" in COMMANDS["kv get"].help()
+    assert "registry kv get -recurse app/" in load("kv get").help()

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from registry.cli.command import handled_by
 from registry.cli.holders import LOCK_FLAGS, SEMAPHORE_FLAGS, LockHolder, SemaphoreHolder
+from registry.cli.processes import handled_by
 from registry.client import Client, Response
 from registry.errors import Rejected
 from registry.testing.command_line import RunCommand, Stub, command_process

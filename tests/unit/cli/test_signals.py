@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from registry.cli.command import ended_by_signals
+from registry.cli.processes import ended_by_signals
 
 NUMBERS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)
 
