@@ -53,8 +53,7 @@ from registry.raft.messages import (
 from registry.raft.progress import Progress, ProgressView
 from registry.raft.quorum import VoteResult, vote_result
 from registry.raft.ready import RaftRole, Ready, RoleChange
-from registry.raft.replica import Replica
-from registry.raft.writes import PendingWrite
+from registry.raft.replica import PendingWrite, Replica
 
 __all__ = ["LogReader", "RaftConfig", "RaftCore"]
 

@@ -1,6 +1,6 @@
 """`Ready`: everything that a core wants done, in one value (R-1). A core has no other effects.
 
-`registry.raft.shell.loop` executes one `Ready` after another, in this order:
+`registry.raft.shell.driver` executes one `Ready` after another, in this order:
 
     send  now              (append requests may leave before our own disk is done, section 3)
     write hard_state, entries, snapshot     -- as one batch, then sync (group commit, R-11)
@@ -59,7 +59,3 @@ class Ready(msgspec.Struct, frozen=True, kw_only=True):
     role_change: RoleChange | None = None
     #: Peers that need a snapshot transfer.
     snapshots_wanted: tuple[str, ...] = ()
-
-    @property
-    def must_sync(self) -> bool:
-        return bool(self.hard_state or self.entries or self.snapshot)

@@ -8,7 +8,7 @@ leadership is lost in between, the caller gets an error and repeats the command 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -31,14 +31,10 @@ GROUP_MAX: Final = 32
 _LOCKS_EACH: Final = 4
 
 
-#: The commands that `propose_in_groups` must see before they are proposed.
-SPLIT_COMMANDS: Final = (Deregister, Register)
-
-
 async def propose_in_groups(
     command: Deregister | Register,
     machine: StateMachine,
-    propose: Callable[[Command], Awaitable[Any]],
+    propose: Callable[[Command], Coroutine[Any, Any, Any]],
 ) -> None:
     """Propose most of the work of `command` in small groups. Does nothing if the work is small."""
     if next(islice(_parts(command, machine.reader), GROUP_MAX, None), None) is None:
@@ -48,13 +44,9 @@ async def propose_in_groups(
         for group in _groups(_parts(command, snapshot), machine.reader):
             async with task_group() as tasks:
                 for part in group:
-                    tasks.create_task(_done(propose(part)))
+                    tasks.create_task(propose(part))
     finally:
         snapshot.close()
-
-
-async def _done(proposal: Awaitable[Any]) -> None:
-    await proposal
 
 
 def _parts(command: Deregister | Register, reader: Reader) -> Iterator[Deregister | SessionDestroy]:

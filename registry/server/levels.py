@@ -15,7 +15,7 @@ from registry.raft.messages import Peer as RaftServer
 from registry.server.members import ServerMember
 
 
-def require_level(
+def validate_level(
     level: int, servers: Iterable[RaftServer], members: Iterable[ServerMember]
 ) -> None:
     """Raise `ServerTooOld` for the first server that is not known to have this feature level.

@@ -33,7 +33,7 @@ from registry.private_files import make_private_directory
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration, HardState, Peer, SnapshotMeta, VotingRole
 from registry.raft.shell.disk import DiskLog, ServerIdentity
-from registry.raft.shell.machine import Machine
+from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
 from registry.storage.store import Store
 

@@ -20,6 +20,7 @@ import msgspec
 
 from registry.errors import NotLeader, RegistryError
 from registry.hooks import ChangeSink, KvValidator
+from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
 from registry.rpc.pool import Pool
@@ -29,9 +30,9 @@ from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.bootstrap import Bootstrap
 from registry.server.change_feed import ChangeFeed, RowView
 from registry.server.datacenters import DatacenterClients, WanPool
-from registry.server.large_nodes import SPLIT_COMMANDS, propose_in_groups
+from registry.server.large_nodes import propose_in_groups
 from registry.server.leader import SESSION_COMMANDS, LeaderDuties
-from registry.server.levels import require_level
+from registry.server.levels import validate_level
 from registry.server.members import MemberPool, ServerMember, host_port, servers_of
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
@@ -52,6 +53,7 @@ from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import Validation
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
+from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.orders import GiveOrder
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
@@ -111,6 +113,9 @@ class Server:
         self.feed = ChangeFeed(machine, self, sinks, show)
         self._validation = Validation(validators) if validators else None
         self._restores = RestoreGuard(machine)
+        #: A feature level that all servers of a configuration have. Finding it reads the tags of
+        #: all members, so it is kept until one of them changes.
+        self._level_found: tuple[int, Configuration] | None = None
         self.duties = LeaderDuties(
             settings.facts,
             machine,
@@ -198,8 +203,7 @@ class Server:
             for member in pool.members():
                 self.network.member_changed(member)
         self.duties.attach(pool)
-        self.bootstrap.members_changed()
-        self.readmission.members_changed()
+        self._members_changed()
         if wan is not None:
             self.datacenters.attach(wan)
 
@@ -208,6 +212,10 @@ class Server:
         if self.network is not None:
             self.network.member_changed(member)
         self.duties.member_changed(member)
+        self._members_changed()
+
+    def _members_changed(self) -> None:
+        self._level_found = None
         self.bootstrap.members_changed()
         self.readmission.members_changed()
 
@@ -253,8 +261,10 @@ class Server:
         not all servers know. In both cases nothing was proposed.
         """
         if command.level > 1 and self.driver.is_leader:
-            servers = self.driver.configuration.servers
-            require_level(command.level, servers, self.server_members())
+            needs = command.level, self.driver.configuration
+            if needs != self._level_found:
+                validate_level(command.level, needs[1].servers, self.server_members())
+                self._level_found = needs
         if isinstance(command, RESTORE_COMMANDS):
             if not self.driver.is_leader:
                 raise NotLeader(self.driver.leader_id)
@@ -262,7 +272,10 @@ class Server:
             if isinstance(prepared, Refused):
                 return prepared
             command = prepared
-        if isinstance(command, SPLIT_COMMANDS) and self.driver.is_leader:
+        if self.driver.is_leader and (
+            isinstance(command, Deregister)
+            or (isinstance(command, Register) and not command.service)
+        ):
             await propose_in_groups(command, self.machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)
         result = await self.driver.propose(encode_command(stamped))

@@ -34,11 +34,11 @@ from registry.raft.messages import (
     TimeoutNow,
     VoteRequest,
 )
-from registry.raft.shell.transport import encode_message
 from registry.rpc.connection import dial
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.server.rpc import calls
+from registry.server.rpc.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.seeds import seed_from

@@ -33,6 +33,7 @@ from registry.raft.messages import (
     VotingRole,
 )
 from registry.raft.ready import RaftRole, ReadState, Ready
+from registry.raft.shell.group_commit import must_sync
 from support.memory_log import MemoryLog
 
 
@@ -291,7 +292,7 @@ class Cores:
             )
         self._send(server, ready.now)
         server.written.write(ready)
-        if ready.must_sync:
+        if must_sync(ready):
             self.trace(f"{server.config.id}: write {_describe_write(ready)}")
         server.unsynced.append(ready)
         if not server.holds_disk:

@@ -27,19 +27,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Callable, Sequence
 
 from registry.errors import Corrupt
 from registry.raft.core import RaftCore
-from registry.raft.messages import AnyMessage, SnapshotChunk, SnapshotMeta, SnapshotReply
+from registry.raft.messages import AnyMessage, SnapshotMeta, SnapshotReply
 from registry.raft.ready import RaftRole
-from registry.raft.shell.leader_snapshots import (
-    Leadership,
-    LeaderSnapshots,
-    SnapshotParts,
-    throttled,
-)
+from registry.raft.shell.inbox import Inbox
+from registry.raft.shell.leader_snapshots import Leadership, LeaderSnapshots, throttled
+from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.streaming import Receiving
 from registry.storage.store import Staged
 from registry.tasks import wait_despite_cancellation
@@ -48,28 +44,18 @@ logger = logging.getLogger("registry.raft")
 
 
 class Compaction:
-    """One server's log compaction and snapshot transfers. Runs on the driver's event loop.
+    """One server's log compaction and snapshot transfers. Runs on the driver's event loop."""
 
-    `core` returns the current core. `submit` schedules a function for the loop's next step.
-    """
-
-    def __init__(
-        self,
-        parts: SnapshotParts,
-        *,
-        rng: random.Random,
-        core: Callable[[], RaftCore],
-        submit: Callable[[Callable[[], None]], None],
-    ) -> None:
+    def __init__(self, parts: ShellParts, inbox: Inbox, core: Callable[[], RaftCore]) -> None:
+        """`core` returns the current core."""
         self._parts = parts
-        self._random = rng
+        self._inbox = inbox
         self._core = core
-        self._submit = submit
         self._closing = False
         self._tasks: asyncio.TaskGroup | None = None
         #: The transfers of the current leadership; None if there are none.
         self._sent: LeaderSnapshots | None = None
-        self._receiving = Receiving(
+        self.receiving = Receiving(
             parts.snapshots,
             parts.executor,
             self._acknowledge_chunk,
@@ -83,7 +69,7 @@ class Compaction:
     def begin(self, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
         tasks.create_task(self._compact_periodically(), name="raft-compaction")
-        tasks.create_task(self._receiving.run(), name="raft-snapshot-receiving")
+        tasks.create_task(self.receiving.run(), name="raft-snapshot-receiving")
         # Earlier runs of this server may have left old snapshots.
         self._parts.executor.submit(self._parts.snapshots.prune, frozenset())
 
@@ -101,25 +87,19 @@ class Compaction:
 
     # -- input from the loop -----------------------------------------------------------------
 
-    def accept(self, chunk: SnapshotChunk) -> None:
-        """Handle a snapshot chunk from the leader."""
-        self._receiving.accept(chunk)
-
     def observe(self, message: AnyMessage) -> None:
-        """Handle any other message: it may acknowledge a snapshot that this leader sends."""
+        """Handle a peer's message: it may acknowledge a snapshot that this leader sends."""
         if self._sent is not None:
             self._sent.observe(message)
 
     def send_snapshots(self, peers: Sequence[str]) -> None:
         """Start snapshot transfers to `peers`, which need entries that the log no longer has."""
         core = self._core()
-        if not peers or self._tasks is None or core.role is not RaftRole.LEADER:
+        if self._tasks is None or core.role is not RaftRole.LEADER:
             return
         if self._sent is None or self._sent.leadership.is_over:
             self.leadership_lost()
-            self._sent = LeaderSnapshots(
-                Leadership(core), core.config.cluster_id, self._parts, self._sending_finished
-            )
+            self._sent = LeaderSnapshots(core, self._parts, self._sending_finished)
         self._sent.send_to(peers, self._tasks)
 
     def leadership_lost(self) -> None:
@@ -128,8 +108,8 @@ class Compaction:
             self._sent.end()
             self._sent = None
 
-    def install_is_durable(self, meta: SnapshotMeta) -> None:
-        """Delete the snapshot's file: a restart no longer needs it."""
+    def drop_snapshot(self, meta: SnapshotMeta) -> None:
+        """Delete the snapshot's file. A restart needs it until the installation is durable."""
         self._parts.executor.submit(self._parts.snapshots.drop, meta.id)
 
     def _sending_finished(
@@ -140,7 +120,7 @@ class Compaction:
             if not leadership.is_over:
                 self._core().snapshot_finished(peer, delivered, index)
 
-        self._submit(tell)
+        self._inbox.submit(tell)
 
     # -- cutting the log ---------------------------------------------------------------------
 
@@ -148,7 +128,7 @@ class Compaction:
         interval_s = self._parts.settings.compaction_interval_ms / 1000
         while True:
             # Jitter, so that the servers of a cluster do not all compact at the same time.
-            await asyncio.sleep(interval_s * self._random.uniform(0.9, 1.1))
+            await asyncio.sleep(interval_s * self._parts.rng.uniform(0.9, 1.1))
             self._compact_if_due()
 
     def _compact_if_due(self) -> None:
@@ -202,13 +182,13 @@ class Compaction:
             if not offered.done():
                 offered.set_result(None)
 
-        self._submit(offer)
+        self._inbox.submit(offer)
         await offered  # the step is over
         self._prepared = None
         if prepared is not None:
             await asyncio.get_running_loop().run_in_executor(self._parts.executor, prepared.discard)
         if self._installed != meta:
-            self._parts.executor.submit(self._parts.snapshots.drop, meta.id)
+            self.drop_snapshot(meta)
 
     def _prepare(self, meta: SnapshotMeta) -> Staged:
         return self._parts.machine.prepare(

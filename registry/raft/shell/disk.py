@@ -224,7 +224,7 @@ class DiskLog:
 
     def reidentify(self, identity: ServerIdentity) -> None:
         """Change the identity (R-10). Raises `LocalProtocolError` if there is Raft state."""
-        self._check_empty()
+        self._validate_empty()
         self._write(_IDENTITY, identity)
         self.identity = identity
 
@@ -234,7 +234,7 @@ class DiskLog:
         The servers are sorted, so that the entry is the same on all of them (R-58). Raises
         `LocalProtocolError` if there is Raft state already.
         """
-        self._check_empty()
+        self._validate_empty()
         first = Configuration(tuple(sorted(configuration.servers, key=lambda s: s.id)), index=1)
         entry = Entry(1, 1, EntryKind.CONFIGURATION, encode_configuration(first))
         self.save(HardState(term=1), [entry])
@@ -247,22 +247,13 @@ class DiskLog:
         `recovery` names the order, so that it is not executed twice.
         """
         batch = Batch()
-        for key, value in (
-            (_IDENTITY, identity),
-            (_HARD_STATE, hard_state),
-            (_BASE, meta),
-            (_RECOVERY, recovery),
-        ):
-            batch.put(key, _frame(value))
+        batch.put(_IDENTITY, _frame(identity))
+        batch.put(_HARD_STATE, _frame(hard_state))
+        batch.put(_RECOVERY, _frame(recovery))
         batch.delete(_ORIGIN)  # the operator vouches for this directory
-        if self._terms:
-            batch.delete_range(_key(self.first_index()), _key(self.last_index() + 1))
-        self._store.write(batch)
-        self._truncate(self.first_index())
+        self._restart_after(meta, batch)
         self.identity, self.hard_state, self.recovery = identity, hard_state, recovery
         self.origin = TrustedStart()
-        self._configurations.clear()
-        self._base = meta
 
     def trust(self, origin: TrustedStart) -> None:
         """Save `origin`: from now on this directory counts as the server's own, not as a copy."""
@@ -276,7 +267,7 @@ class DiskLog:
         batch.put(key, _frame(value))
         self._store.write(batch)
 
-    def _check_empty(self) -> None:
+    def _validate_empty(self) -> None:
         if not self.is_empty:
             raise LocalProtocolError("cannot bootstrap: this server already holds Raft state")
 
@@ -289,7 +280,7 @@ class DiskLog:
         if hard_state is not None:
             batch.put(_HARD_STATE, _frame(hard_state))
         if entries:
-            self._check_appendable(entries)
+            self._validate_appendable(entries)
             # One by one: conflicts are short, and an engine may slow down reads for each range
             # deletion that it has not merged yet.
             for index in range(entries[0].index, self.last_index() + 1):
@@ -309,12 +300,7 @@ class DiskLog:
         term = self.term(index)
         if term is None or index <= self._base.index:
             raise LocalProtocolError(f"cannot compact to {index}: the log does not hold it")
-        base = SnapshotMeta(
-            id=f"{term}-{index}",
-            index=index,
-            term=term,
-            configuration=self.configuration_at(index),
-        )
+        base = SnapshotMeta(f"{term}-{index}", index, term, self.configuration_at(index))
         batch = Batch()
         batch.put(_BASE, _frame(base))
         batch.delete_range(_key(self.first_index()), _key(index + 1))
@@ -335,18 +321,22 @@ class DiskLog:
         only raises its commit index.
         """
         batch = Batch()
-        batch.put(_BASE, _frame(meta))
         batch.delete(_PENDING)
+        self._restart_after(meta, batch)
+        self.pending_install = None
+
+    def _restart_after(self, meta: SnapshotMeta, batch: Batch) -> None:
+        """Drop the whole log and make `meta` the base, atomically with `batch`."""
+        batch.put(_BASE, _frame(meta))
         if self._terms:
             batch.delete_range(_key(self.first_index()), _key(self.last_index() + 1))
         self._store.write(batch)
-        self.pending_install = None
         self._truncate(self.first_index())
         self._base = meta
 
     # -- in memory ---------------------------------------------------------------------------
 
-    def _check_appendable(self, entries: Sequence[Entry]) -> None:
+    def _validate_appendable(self, entries: Sequence[Entry]) -> None:
         first = entries[0].index
         if not self.first_index() <= first <= self.last_index() + 1:
             raise LocalProtocolError(

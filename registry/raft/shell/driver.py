@@ -1,39 +1,60 @@
-"""The interface of one server's Raft to the rest of the server: requests, queries and events.
+"""Drives one server's Raft core: passes requests and messages to it, and executes each `Ready`.
 
-`RaftDriver` connects the parts of the shell. Requests wait in `inbox`, `proposals` and
-`waiting_reads`. `loop` passes them to the core and executes the core's `Ready`, with `ticks` for
-the time, `group_commit` for the disk and `compaction` for snapshots. `startup` creates the core.
+Life of a write on the leader:
+
+    propose ─> proposals ─> core.propose ─> Ready: entries ─> store.write (loop, unsynced)
+                                                                │ store.sync (its own thread)
+      meanwhile the next group gathers in the proposals         v
+    answer <─ machine.apply (one write) <─ Ready: committed <─ core.persisted(token)
+
+Input waits in `inbox` and `requests` for the next step. `group_commit` syncs the log; `disk`
+explains why the state needs no sync of its own (R-7). `compaction` cuts the log and handles
+snapshots, and `startup` creates the core.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
+from registry.background import in_background
 from registry.errors import NotLeader, Rejected, TimedOut, TooLarge, Unavailable
 from registry.raft.core import RaftCore
-from registry.raft.membership import ConfigChange
-from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosition
-from registry.raft.ready import RaftRole, RoleChange
+from registry.raft.membership import ConfigChange, voter_ids
+from registry.raft.messages import (
+    AnyMessage,
+    Configuration,
+    Entry,
+    EntryKind,
+    LogPosition,
+    SnapshotChunk,
+)
+from registry.raft.ready import RaftRole, Ready, RoleChange
 from registry.raft.shell.compaction import Compaction
+from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.group_commit import GroupCommit
-from registry.raft.shell.inbox import Inbox
-from registry.raft.shell.leader_snapshots import SnapshotParts
-from registry.raft.shell.loop import RaftLoop
-from registry.raft.shell.machine import Machine
-from registry.raft.shell.proposals import Proposals
+from registry.raft.shell.inbox import Inbox, Ticks
+from registry.raft.shell.parts import Machine, ShellParts, Transport
 from registry.raft.shell.reports import NEVER_MS, FollowerView, follower_views, statistics_block
+from registry.raft.shell.requests import Proposals, Waiters, WaitingReads, fail
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import FileSnapshots, MemorySnapshots
 from registry.raft.shell.startup import CoreStartup
-from registry.raft.shell.ticks import Ticks
-from registry.raft.shell.transport import Transport
-from registry.raft.shell.waiters import fail
-from registry.raft.shell.waiting_reads import WaitingReads
 from registry.storage.store import Store
+from registry.tasks import task_group
+
+logger = logging.getLogger("registry.raft")
+
+#: A step executes further `Ready`s only while it has written or applied fewer entries than this.
+#: That is one or two milliseconds of work. A request takes several iterations of the event loop,
+#: and each may have to wait for one such step.
+_STEP_ENTRIES = 64
 
 
 class RaftDriver:
@@ -63,8 +84,6 @@ class RaftDriver:
         another server.
         """
         settings = settings or RaftSettings()
-        # Salted with the id: servers with equal seeds must not time out together.
-        rng = random.Random(f"{server_id} {(rng or random.Random()).getrandbits(64)}")
         #: Called on the event loop at every change of role or leader, before any waiting request
         #: learns of it.
         self.on_role_change: Callable[[RoleChange], None] = lambda change: None
@@ -73,66 +92,191 @@ class RaftDriver:
         self.on_failure: Callable[[Exception], None] = lambda cause: None
         self.server_id = server_id
         self._settings = settings
-        self._startup = CoreStartup(
-            server_id=server_id,
-            store=store,
-            machine=machine,
-            settings=settings,
-            rng=rng,
-            reuses_id=reuses_id,
-            born_at=born_at,
+        self._machine = machine
+        self._transport = transport
+        self._log = DiskLog(store)
+        snapshots = FileSnapshots(snapshot_directory) if snapshot_directory else MemorySnapshots()
+        # Salted with the id: servers with equal seeds must not time out together.
+        rng = random.Random(f"{server_id} {(rng or random.Random()).getrandbits(64)}")
+        parts = ShellParts(
+            server_id, store, self._log, machine, snapshots, transport, settings, rng
         )
-        self._log = self._startup.log
+        self._startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
         self._inbox = Inbox(settings.messages_max)
+        self._compaction = Compaction(parts, self._inbox, lambda: self._core)
+        self._commit = GroupCommit(parts, self._compaction, self._inbox.wake)
+        #: A request may replace the core while the server is blank, never later.
+        self._core: RaftCore = self._startup.recover(self._compaction.install)
+        self._ticks = Ticks(settings, clock)
         self._proposals = Proposals(settings)
         self._reads = WaitingReads()
-        parts = SnapshotParts(
-            server_id=server_id,
-            store=store,
-            log=self._log,
-            machine=machine,
-            snapshots=(
-                FileSnapshots(snapshot_directory) if snapshot_directory else MemorySnapshots()
-            ),
-            transport=transport,
-            settings=settings,
-        )
-        compaction = Compaction(
-            parts,
-            rng=rng,
-            core=lambda: self._loop.core,
-            submit=self._inbox.submit,
-        )
-        self._commit = GroupCommit(
-            store=store,
-            log=self._log,
-            transport=transport,
-            install=compaction.install,
-            installed=compaction.install_is_durable,
-            wake=self._inbox.wake,
-        )
-        core = self._startup.recover(compaction.install)
-        self._ticks = Ticks(settings, clock)
-        self._loop = RaftLoop(
-            core,
-            machine=machine,
-            transport=transport,
-            inbox=self._inbox,
-            ticks=self._ticks,
-            proposals=self._proposals,
-            reads=self._reads,
-            commit=self._commit,
-            compaction=compaction,
-            role_changed=lambda change: self.on_role_change(change),
-            failed=lambda cause: self.on_failure(cause),
-        )
+        self._is_running = False
+        self._has_ended = False
+        self._leader_changed = Waiters()
+        self._leadership_ended = Waiters()
+        self._configuration_changed = Waiters()
+        self._published_configuration: Configuration | None = None
+        self._tasks: asyncio.TaskGroup | None = None
+        #: Committed entries that wait until the first of them is prepared.
+        self._held_back: list[Entry] = []
+
+    # -- the loop ----------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Drive the core until cancelled. Raises the error of a failed write or sync.
 
         After it returns, this server is no leader, and all requests raise `NotLeader`.
         """
-        await self._loop.run()
+        try:
+            async with task_group() as tasks:
+                try:
+                    self._begin(tasks)
+                    while True:
+                        await self._inbox.wait()
+                        self._step()
+                finally:
+                    self._fail_all_requests()
+        except Exception as cause:
+            self._report_failure(cause)
+            raise
+        finally:
+            # Last, because a hanging disk delays these calls.
+            await self._compaction.end()
+            await self._commit.end()
+
+    def _begin(self, tasks: asyncio.TaskGroup) -> None:
+        self._is_running = True
+        self._tasks = tasks
+        self._commit.begin()
+        self._ticks.restart()
+        tasks.create_task(self._ticks.keep_waking(self._inbox.wake), name="raft-ticks")
+        self._compaction.begin(tasks)
+        if voter_ids(self.configuration) == (self.server_id,):
+            # No other server can lead, so there is no reason to wait for the timeout.
+            self._core.campaign()
+        self._inbox.wake()
+
+    def _fail_all_requests(self) -> None:
+        """Mark the loop as ended, and fail all waiting requests."""
+        self._is_running, self._has_ended = False, True
+        self._proposals.end()
+        self._reads.end()
+        for waiters in (self._leadership_ended, self._leader_changed, self._configuration_changed):
+            waiters.refuse(None)
+
+    def _report_failure(self, cause: Exception) -> None:
+        self.on_failure(cause)
+        core = self._core
+        if core.role is RaftRole.LEADER:
+            # The core is stopped, but the leader's tasks in other modules must end too.
+            self.on_role_change(RoleChange(RaftRole.FOLLOWER, core.term, "", "consensus has ended"))
+
+    def _step(self) -> None:
+        """Pass the collected input to the core, then execute its `Ready`s until none is left or the
+        step has handled enough entries.
+
+        A follower that catches up has thousands of entries to write and apply. It does so in steps
+        of a few milliseconds, and handles messages in between.
+        """
+        self._ticks.advance(self._core)
+        self._commit.settle(self._core)
+        for message in self._inbox.take_messages(_STEP_ENTRIES):
+            self._deliver(message)
+        for request in self._inbox.take_requests():
+            request()
+        self._proposals.append_to(self._core)
+        self._reads.begin(self._core)
+        entries = 0
+        while self._core.has_ready():
+            if entries >= _STEP_ENTRIES:
+                self._inbox.wake()
+                break
+            ready = self._core.ready()
+            entries += len(ready.entries) + len(ready.committed)
+            self._execute(ready)
+        self._publish_configuration()
+
+    def _deliver(self, message: AnyMessage) -> None:
+        core = self._core
+        if isinstance(message, SnapshotChunk):
+            # The core validates the sender and resets its timers; it does not need the data.
+            core.receive(msgspec.structs.replace(message, data=b""))
+            is_leader = message.sender == core.leader_id and message.term == core.term
+            if is_leader and message.receiver == core.config.id:
+                self._compaction.receiving.accept(message)
+            return
+        core.receive(message)
+        self._compaction.observe(message)
+
+    def _execute(self, ready: Ready) -> None:
+        """Execute one `Ready`, in the order that `registry.raft.ready` documents."""
+        if ready.role_change is not None:
+            self._change_role(ready.role_change)
+        if ready.now:
+            self._transport.send(ready.now)
+        self._commit.write(ready, self._core)
+        if ready.snapshots_wanted:
+            self._compaction.send_snapshots(ready.snapshots_wanted)
+        if ready.committed:
+            self._apply(ready.committed)
+        self._reads.settle(ready, self._core)
+
+    def _apply(self, entries: Sequence[Entry]) -> None:
+        """Apply committed entries. An entry that takes long is first prepared in a thread; it and
+        all later entries wait for that, while replication continues."""
+        if self._held_back:
+            self._held_back += entries
+            return
+        at = self._machine.first_slow_entry(entries)
+        if at:
+            self._apply_now(entries[:at])
+        if at < len(entries):
+            assert self._tasks is not None, "the loop is running"
+            self._held_back += entries[at:]
+            self._tasks.create_task(self._prepare(entries[at]), name="raft-preparation")
+
+    def _apply_now(self, entries: Sequence[Entry]) -> None:
+        results = self._machine.apply(entries)
+        self._core.applied(entries[-1].index)
+        self._proposals.answer(entries, results, self._core.leader_id)
+
+    async def _prepare(self, entry: Entry) -> None:
+        if (work := self._machine.preparation(entry)) is not None:
+            await in_background(work)
+        self._inbox.submit(self._apply_held_back)
+
+    def _apply_held_back(self) -> None:
+        """Apply the prepared entry, then the entries that waited for it."""
+        entries, self._held_back = self._held_back, []
+        self._apply_now(entries[:1])
+        if len(entries) > 1:
+            self._apply(entries[1:])
+        self._reads.wake(self._core)
+
+    def _change_role(self, change: RoleChange) -> None:
+        logger.info(
+            "raft role is %s: %s; node=%s term=%d leader=%s",
+            change.role.value,
+            change.reason,
+            self._core.config.id,
+            change.term,
+            change.leader_id or "unknown",
+        )
+        # The leader's other tasks stop before any request learns that leadership is lost (R-68).
+        self.on_role_change(change)
+        self._leader_changed.resolve()
+        if change.role is not RaftRole.LEADER:
+            self._proposals.fail_appended("leadership was lost before the command was committed")
+            self._reads.leadership_lost(self._core.leader_id)
+            self._leadership_ended.resolve()
+            self._compaction.leadership_lost()
+
+    def _publish_configuration(self) -> None:
+        configuration = self._core.configuration
+        if configuration is not self._published_configuration:
+            self._published_configuration = configuration
+            self._transport.set_peers(configuration)
+            self._configuration_changed.resolve()
 
     # -- requests ----------------------------------------------------------------------------
 
@@ -144,11 +288,8 @@ class RaftDriver:
         stopped. Repeat it only if that is safe (R-66). Cancelling the call does not withdraw the
         command.
         """
-        if len(data) > self._loop.core.config.max_entry_bytes:
-            raise TooLarge(
-                f"a command of {len(data)} bytes is over the limit of "
-                f"{self._loop.core.config.max_entry_bytes}"
-            )
+        if len(data) > (limit := self._core.config.max_entry_bytes):
+            raise TooLarge(f"a command of {len(data)} bytes is over the limit of {limit}")
         return await self._enqueue(data, EntryKind.COMMAND)
 
     async def barrier(self) -> None:
@@ -157,9 +298,9 @@ class RaftDriver:
 
     def try_lease_read(self) -> bool:
         """Whether the applied state may answer a default read now, under the lease (R-36)."""
-        if not self._loop.is_running:
+        if not self._is_running:
             return False
-        core = self._loop.core
+        core = self._core
         if self._ticks.is_due():
             # The process may have been paused since the last tick. Count the missed ticks, or an
             # expired lease would still look valid.
@@ -174,7 +315,7 @@ class RaftDriver:
         `NotLeader`."""
         if not consistent and self.try_lease_read():
             return
-        self._check_running()
+        self._validate_running()
         future = self._reads.add(consistent=consistent)
         self._inbox.wake()
         await future
@@ -186,7 +327,7 @@ class RaftDriver:
         """
 
         def append(future: asyncio.Future[Any]) -> None:
-            term, index = self._loop.core.propose_configuration(change)
+            term, index = self._core.propose_configuration(change)
             self._proposals.expect(term, index, future)
 
         await self._request(append)
@@ -211,7 +352,7 @@ class RaftDriver:
 
         def begin(future: asyncio.Future[Any]) -> None:
             self._startup.trust_copy(position)
-            self._loop.core.take_part(term, position)
+            self._core.take_part(term, position)
             future.set_result(None)
 
         await self._request(begin)
@@ -223,14 +364,14 @@ class RaftDriver:
         def begin(future: asyncio.Future[Any]) -> None:
             if not self.is_blank:
                 raise Rejected("this server already holds Raft state")
-            self._loop.core = new_core()
+            self._core = new_core()
             future.set_result(None)
 
         await self._request(begin)
 
     def campaign(self) -> None:
         """Start an election now instead of at the timeout, unless a leader is known."""
-        self._inbox.submit(lambda: None if self.leader_id else self._loop.core.campaign())
+        self._inbox.submit(lambda: None if self.leader_id else self._core.campaign())
 
     async def transfer(self, target: str | None = None) -> None:
         """Transfer leadership to `target`, or to the most up-to-date voter if None (R-47).
@@ -240,8 +381,8 @@ class RaftDriver:
         """
 
         def begin(future: asyncio.Future[Any]) -> None:
-            self._loop.core.transfer(target)
-            self._loop.leadership_ended.add(future)
+            self._core.transfer(target)
+            self._leadership_ended.append(future)
 
         # Half a timeout longer than the core's own limit, so that the core gives up first.
         limit_s = 1.5 * self._settings.election_timeout_ms / 1000
@@ -259,15 +400,15 @@ class RaftDriver:
         """
         await asyncio.sleep(0)
         while not self.leader_id:
-            if self._loop.has_ended:
+            if self._has_ended:
                 raise NotLeader(None)
-            await self._loop.leader_changed.join()
+            await self._leader_changed.join()
         return self.leader_id
 
     async def wait_until_removed(self) -> None:
         """Return once the configuration in force here no longer lists this server."""
         while any(server.id == self.server_id for server in self.configuration.servers):
-            await self._loop.configuration_changed.join()
+            await self._configuration_changed.join()
 
     def receive(self, message: AnyMessage) -> None:
         """Queue a message from a peer. It is dropped if the queue is full (R-5)."""
@@ -275,120 +416,15 @@ class RaftDriver:
 
     def unreachable(self, peer: str) -> None:
         """Report that the transport lost its connection to `peer`."""
-        self._inbox.submit(lambda: self._loop.core.unreachable(peer))
+        self._inbox.submit(lambda: self._core.unreachable(peer))
 
     def gone(self, peer: str) -> None:
         """Report that the process of `peer` has ended, as far as the network shows."""
-        self._inbox.submit(lambda: self._loop.core.gone(peer))
-
-    # -- state -------------------------------------------------------------------------------
-
-    @property
-    def term(self) -> int:
-        return self._loop.core.term
-
-    @property
-    def role(self) -> RaftRole:
-        """This server's role; FOLLOWER if its consensus is not running."""
-        return self._loop.core.role if self._loop.is_running else RaftRole.FOLLOWER
-
-    @property
-    def is_leader(self) -> bool:
-        return self.role is RaftRole.LEADER
-
-    @property
-    def leader_id(self) -> str:
-        """The leader's id as this server knows it, or "" if unknown or not running."""
-        return (self._loop.core.leader_id or "") if self._loop.is_running else ""
-
-    @property
-    def leader_address(self) -> str:
-        leader_id = self.leader_id
-        servers = self._loop.core.configuration.servers
-        return next((server.address for server in servers if server.id == leader_id), "")
-
-    @property
-    def commit_index(self) -> int:
-        return self._loop.core.commit_index
-
-    @property
-    def applied_index(self) -> int:
-        return self._loop.core.applied_index
-
-    @property
-    def last_index(self) -> int:
-        return self._loop.core.last_index
-
-    @property
-    def last_term(self) -> int:
-        return self._loop.core.last_term
-
-    @property
-    def configuration(self) -> Configuration:
-        return self._loop.core.configuration
-
-    @property
-    def is_configuration_committed(self) -> bool:
-        """Whether this server knows that the configuration in force is committed."""
-        return self._loop.core.committed_configuration_index == self.configuration.index
-
-    @property
-    def cluster_id(self) -> str:
-        return self._loop.core.config.cluster_id
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether this server ignores all messages until `take_part` is called."""
-        return self._loop.core.is_silent
-
-    @property
-    def commit_position(self) -> LogPosition:
-        """Term and index of the last entry known to be committed."""
-        return LogPosition(self._log.term(self.commit_index) or 0, self.commit_index)
-
-    @property
-    def durable_position(self) -> LogPosition:
-        """Term and index of the last entry that is durable here."""
-        index = self._loop.core.durable_index
-        return LogPosition(self._log.term(index) or 0, index)
-
-    @property
-    def is_blank(self) -> bool:
-        """Whether this server was never part of a cluster: no log, snapshot or vote (R-55)."""
-        core = self._loop.core
-        return self._log.is_empty and self._commit.is_idle and not (core.term or core.last_index)
-
-    def followers(self) -> dict[str, FollowerView]:
-        """The leader's view of each peer in the configuration; empty on other servers."""
-        return follower_views(self._loop.core, self._log, self._settings.tick_ms)
-
-    def last_contact_ms(self) -> int:
-        """Milliseconds since the last message from a leader: 0 on the leader itself, `NEVER_MS` if
-        there was none since the start."""
-        if self.is_leader:
-            return 0
-        ticks = self._loop.core.last_contact_ticks
-        if ticks is None or not self._loop.is_running:
-            return NEVER_MS
-        return int(ticks * self._settings.tick_ms + self._ticks.ms_since_last())
-
-    def statistics(self) -> dict[str, str]:
-        """The block "raft" of the agent's `Stats`, with the keys that the HTTP API uses."""
-        return statistics_block(
-            self._loop.core,
-            self._log,
-            role=self.role,
-            last_contact_ms=self.last_contact_ms(),
-            messages_dropped=self._inbox.dropped,
-            syncs=self._commit.syncs,
-        )
-
-    # -- helpers of the requests -------------------------------------------------------------
+        self._inbox.submit(lambda: self._core.gone(peer))
 
     def _enqueue(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
-        self._check_running()
         if not self.is_leader:
-            raise NotLeader(self._loop.core.leader_id)
+            raise NotLeader(self.leader_id or None)
         future = self._proposals.add(data, kind)
         self._inbox.wake()
         return future
@@ -396,7 +432,7 @@ class RaftDriver:
     async def _request(self, begin: Callable[[asyncio.Future[Any]], None]) -> Any:
         """Run `begin(future)` in the loop's next step and return the future's result. Errors that
         `begin` raises are raised here."""
-        self._check_running()
+        self._validate_running()
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
         def attempt() -> None:
@@ -410,6 +446,97 @@ class RaftDriver:
         self._inbox.submit(attempt)
         return await future
 
-    def _check_running(self) -> None:
-        if not self._loop.is_running:
+    def _validate_running(self) -> None:
+        if not self._is_running:
             raise NotLeader(None)
+
+    # -- state -------------------------------------------------------------------------------
+
+    @property
+    def term(self) -> int:
+        return self._core.term
+
+    @property
+    def role(self) -> RaftRole:
+        """This server's role; FOLLOWER if its consensus is not running."""
+        return self._core.role if self._is_running else RaftRole.FOLLOWER
+
+    @property
+    def is_leader(self) -> bool:
+        return self.role is RaftRole.LEADER
+
+    @property
+    def leader_id(self) -> str:
+        """The leader's id as this server knows it, or "" if unknown or not running."""
+        return (self._core.leader_id or "") if self._is_running else ""
+
+    @property
+    def commit_index(self) -> int:
+        return self._core.commit_index
+
+    @property
+    def applied_index(self) -> int:
+        return self._core.applied_index
+
+    @property
+    def last_index(self) -> int:
+        return self._core.last_index
+
+    @property
+    def last_term(self) -> int:
+        return self._core.last_term
+
+    @property
+    def configuration(self) -> Configuration:
+        return self._core.configuration
+
+    @property
+    def is_configuration_committed(self) -> bool:
+        """Whether this server knows that the configuration in force is committed."""
+        return self._core.committed_configuration_index == self.configuration.index
+
+    @property
+    def cluster_id(self) -> str:
+        return self._core.config.cluster_id
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether this server ignores all messages until `take_part` is called."""
+        return self._core.is_silent
+
+    @property
+    def commit_position(self) -> LogPosition:
+        """Term and index of the last entry known to be committed."""
+        return LogPosition(self._log.term(self.commit_index) or 0, self.commit_index)
+
+    @property
+    def durable_position(self) -> LogPosition:
+        """Term and index of the last entry that is durable here."""
+        index = self._core.durable_index
+        return LogPosition(self._log.term(index) or 0, index)
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether this server was never part of a cluster: no log, snapshot or vote (R-55)."""
+        core = self._core
+        return self._log.is_empty and self._commit.is_idle and not (core.term or core.last_index)
+
+    def followers(self) -> dict[str, FollowerView]:
+        """The leader's view of each peer in the configuration; empty on other servers."""
+        return follower_views(self._core, self._log, self._settings.tick_ms)
+
+    def last_contact_ms(self) -> int:
+        """Milliseconds since the last message from a leader: 0 on the leader itself, `NEVER_MS` if
+        there was none since the start."""
+        if self.is_leader:
+            return 0
+        ticks = self._core.last_contact_ticks
+        if ticks is None or not self._is_running:
+            return NEVER_MS
+        return int(ticks * self._settings.tick_ms + self._ticks.ms_since_last())
+
+    def statistics(self) -> dict[str, str]:
+        """The block "raft" of the agent's `Stats`, with the keys that the HTTP API uses."""
+        block = statistics_block(self._core, self._log, self.role, self.last_contact_ms())
+        block.update(messages_dropped=str(self._inbox.dropped), syncs=str(self._commit.syncs))
+        return dict(sorted(block.items()))

@@ -12,45 +12,39 @@ reads back after a restart (R-8).
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
+from queue import SimpleQueue
 
 from registry.raft.core import RaftCore
-from registry.raft.messages import SnapshotMeta
 from registry.raft.ready import Ready
-from registry.raft.shell.disk import DiskLog
-from registry.raft.shell.syncer import Syncer
-from registry.raft.shell.transport import Transport
-from registry.storage.store import Store
+from registry.raft.shell.compaction import Compaction
+from registry.raft.shell.parts import ShellParts
+from registry.tasks import wait_despite_cancellation
+
+
+def must_sync(ready: Ready) -> bool:
+    return bool(ready.hard_state or ready.entries or ready.snapshot)
 
 
 class GroupCommit:
     """Queue of one server's written `Ready`s that are not durable yet.
 
-    `install` replaces log and state with a snapshot. `installed` is called once that is durable.
-    `wake` schedules the loop's next step, which must call `settle`.
+    The syncs run in a thread of their own, so that the event loop never waits for a disk.
+    `wake` schedules the driver's next step, which must call `settle`.
     """
 
-    def __init__(
-        self,
-        *,
-        store: Store,
-        log: DiskLog,
-        transport: Transport,
-        install: Callable[[SnapshotMeta], None],
-        installed: Callable[[SnapshotMeta], None],
-        wake: Callable[[], None],
-    ) -> None:
+    def __init__(self, parts: ShellParts, compaction: Compaction, wake: Callable[[], None]) -> None:
         self.syncs = 0
-        self._store = store
-        self._log = log
-        self._transport = transport
-        self._install = install
-        self._installed = installed
+        self._parts = parts
+        self._compaction = compaction
         self._wake = wake
         self._unsynced: deque[Ready] = deque()  # in token order
         self._syncing = False
-        self._syncer: Syncer | None = None
+        self._wanted: SimpleQueue[int | None] = SimpleQueue()  # tokens to sync; None: stop
+        self._thread_ended: asyncio.Future[None] | None = None
         self._synced: int | None = None
         self._failure: BaseException | None = None
 
@@ -60,20 +54,23 @@ class GroupCommit:
         return not self._unsynced
 
     def begin(self) -> None:
-        self._syncer = Syncer(self._store, asyncio.get_running_loop(), self._on_synced)
+        ended = self._thread_ended = asyncio.get_running_loop().create_future()
+        # A daemon thread, so that a hanging disk does not keep the process from ending.
+        threading.Thread(target=self._sync, args=(ended,), name="raft-sync", daemon=True).start()
 
     async def end(self) -> None:
-        """Wait for a running sync, since the store may be closed afterwards."""
-        if self._syncer is not None:
-            await self._syncer.close()
+        """Stop the thread, and wait for a running sync: the store may be closed afterwards."""
+        if self._thread_ended is not None:
+            self._wanted.put(None)
+            await wait_despite_cancellation(self._thread_ended)
 
     def write(self, ready: Ready, core: RaftCore) -> None:
         """Write `ready` without waiting for a sync. Its promises are sent once it is durable."""
-        if ready.must_sync:
+        if must_sync(ready):
             if ready.snapshot is not None:
-                self._install(ready.snapshot)
+                self._compaction.install(ready.snapshot)
             if ready.hard_state is not None or ready.entries:
-                self._log.save(ready.hard_state, ready.entries)
+                self._parts.log.save(ready.hard_state, ready.entries)
             self._unsynced.append(ready)
             self._start_sync()
         elif self._unsynced:
@@ -91,7 +88,7 @@ class GroupCommit:
         token, self._synced = self._synced, None
         self._syncing = False
         while self._unsynced and (
-            self._unsynced[0].token <= token or not self._unsynced[0].must_sync
+            self._unsynced[0].token <= token or not must_sync(self._unsynced[0])
         ):
             self._complete(self._unsynced.popleft(), core)
         if self._unsynced:
@@ -99,10 +96,23 @@ class GroupCommit:
 
     def _start_sync(self) -> None:
         if not self._syncing:
-            assert self._syncer is not None
+            assert self._thread_ended is not None
             self._syncing = True
             self.syncs += 1
-            self._syncer.request(self._unsynced[-1].token)
+            self._wanted.put(self._unsynced[-1].token)
+
+    def _sync(self, ended: asyncio.Future[None]) -> None:
+        """The thread: sync on request. It ends after a failure, as a sync is never retried."""
+        report = ended.get_loop().call_soon_threadsafe
+        error: BaseException | None = None
+        with suppress(RuntimeError):  # the loop is closed already, so nothing waits for a report
+            while error is None and (token := self._wanted.get()) is not None:
+                try:
+                    self._parts.store.sync()
+                except BaseException as raised:  # the server must stop, whatever the error is
+                    error = raised
+                report(self._on_synced, token, error)
+            report(ended.set_result, None)
 
     def _on_synced(self, token: int, error: BaseException | None) -> None:
         if error is None:
@@ -115,9 +125,9 @@ class GroupCommit:
         """Report `ready` as durable to the core, and send its promises."""
         core.persisted(ready.token)
         if ready.snapshot is not None:
-            self._installed(ready.snapshot)
+            self._compaction.drop_snapshot(ready.snapshot)
         if ready.after:
             # A later write may have overwritten the entries that a promise is about. That requires
             # a new term, so promises of older terms are dropped.
             term = core.term
-            self._transport.send([message for message in ready.after if message.term >= term])
+            self._parts.transport.send([message for message in ready.after if message.term >= term])

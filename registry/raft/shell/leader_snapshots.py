@@ -15,8 +15,6 @@ import logging
 import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
 
 from registry.errors import Corrupt, StorageError
 from registry.raft.core import RaftCore
@@ -28,13 +26,9 @@ from registry.raft.messages import (
     SnapshotReply,
 )
 from registry.raft.ready import RaftRole
-from registry.raft.shell.disk import DiskLog
-from registry.raft.shell.machine import Machine
-from registry.raft.shell.settings import RaftSettings
-from registry.raft.shell.snapshots import SnapshotStore, new_snapshot_id, write_snapshot
+from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.snapshots import new_snapshot_id, write_snapshot
 from registry.raft.shell.streaming import Sending
-from registry.raft.shell.transport import Transport
-from registry.storage.store import Store
 
 logger = logging.getLogger("registry.raft")
 
@@ -58,36 +52,18 @@ class Leadership:
         return self._core.role is not RaftRole.LEADER or self._core.term != self.term
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotParts:
-    """What a server's snapshot transfers need: its identity, its stores and its limits."""
-
-    server_id: str
-    store: Store
-    log: DiskLog
-    machine: Machine
-    snapshots: SnapshotStore
-    transport: Transport
-    settings: RaftSettings
-    #: Snapshots are written and read in this single thread, never on the event loop.
-    executor: ThreadPoolExecutor = field(
-        default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
-    )
-
-
 class LeaderSnapshots:
     """The snapshot transfers of one leadership, one task per peer."""
 
     def __init__(
         self,
-        leadership: Leadership,
-        cluster_id: str,
-        parts: SnapshotParts,
+        core: RaftCore,
+        parts: ShellParts,
         finished: Callable[[Leadership, str, bool, int], None],
     ) -> None:
         """`finished(leadership, peer, delivered, index)` is called at the end of each transfer."""
-        self.leadership = leadership
-        self._cluster_id = cluster_id
+        self.leadership = Leadership(core)
+        self._cluster_id = core.config.cluster_id
         self._parts = parts
         self._finished = finished
         self._is_over = False  # read by the thread that writes the snapshot

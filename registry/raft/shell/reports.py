@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.raft.core import RaftCore
+from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import DiskLog
@@ -42,19 +43,12 @@ def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, Fo
 
 
 def statistics_block(
-    core: RaftCore,
-    log: DiskLog,
-    *,
-    role: RaftRole,
-    last_contact_ms: int,
-    messages_dropped: int,
-    syncs: int,
+    core: RaftCore, log: DiskLog, role: RaftRole, last_contact_ms: int
 ) -> dict[str, str]:
-    """The block "raft" of the agent's `Stats`, with the keys that the HTTP API uses."""
+    """The statistics of the core and the log, with the keys that the HTTP API uses."""
     configuration = core.configuration
     base = log.snapshot_meta()
-    voters = [server for server in configuration.servers if server.role is VotingRole.VOTER]
-    is_voter = any(server.id == core.config.id for server in voters)
+    peers = set(voter_ids(configuration)) - {core.id}
     return {
         "applied_index": str(core.applied_index),
         "commit_index": str(core.commit_index),
@@ -66,15 +60,13 @@ def statistics_block(
         "last_snapshot_term": str(base.term if base else 0),
         "latest_configuration": _configuration_text(configuration),
         "latest_configuration_index": str(configuration.index),
-        "messages_dropped": str(messages_dropped),
-        "num_peers": str(len(voters) - is_voter),
+        "num_peers": str(len(peers)),
         "protocol_version": "3",
         "protocol_version_max": "3",
         "protocol_version_min": "0",
         "snapshot_version_max": "1",
         "snapshot_version_min": "0",
         "state": role.value.capitalize(),
-        "syncs": str(syncs),
         "term": str(core.term),
     }
 

@@ -15,6 +15,7 @@ import logging
 import zlib
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
+from dataclasses import dataclass
 
 from registry.errors import RegistryError
 from registry.raft.messages import SnapshotChunk, SnapshotMeta, SnapshotReply
@@ -29,23 +30,18 @@ ATTEMPTS_MAX = 10
 _QUEUED_CHUNKS_MAX = 4
 
 
+@dataclass(eq=False)
 class Sending:
     """One transfer to one peer, owned by the task that calls `run`."""
 
-    def __init__(
-        self,
-        meta: SnapshotMeta,
-        snapshots: SnapshotStore,
-        settings: RaftSettings,
-        executor: Executor,
-        send: Callable[[int, bytes, bool], None],
-    ) -> None:
-        """`send(offset, data, done)` sends a chunk with this content."""
-        self.meta = meta
-        self._snapshots = snapshots
-        self._settings = settings
-        self._executor = executor
-        self._send = send
+    meta: SnapshotMeta
+    snapshots: SnapshotStore
+    settings: RaftSettings
+    executor: Executor
+    #: `send(offset, data, done)` sends a chunk with this content.
+    send: Callable[[int, bytes, bool], None]
+
+    def __post_init__(self) -> None:
         self._answer: SnapshotReply | None = None
         self._answered = asyncio.Event()
         self._reached = 0  # the peer's log is durable up to this index
@@ -67,19 +63,19 @@ class Sending:
         loop = asyncio.get_running_loop()
         offset = attempts = 0
         while attempts < ATTEMPTS_MAX:
-            size = self._settings.snapshot_chunk_bytes
+            size = self.settings.snapshot_chunk_bytes
             data = await loop.run_in_executor(
-                self._executor, self._snapshots.read, self.meta.id, offset, size
+                self.executor, self.snapshots.read, self.meta.id, offset, size
             )
             done = offset + len(data) >= self.meta.size
             self._answer = None
             if self._reached >= self.meta.index:
                 return True
             self._answered.clear()
-            self._send(offset, data, done)
+            self.send(offset, data, done)
             # The pause limits the bandwidth, so that the transfer does not slow down replication
             # (R-30).
-            await asyncio.sleep(len(data) / self._settings.snapshot_bytes_per_second)
+            await asyncio.sleep(len(data) / self.settings.snapshot_bytes_per_second)
             reply = await self._next_answer()
             if self._reached >= self.meta.index:
                 return True
@@ -98,41 +94,34 @@ class Sending:
 
     async def _next_answer(self) -> SnapshotReply | None:
         try:
-            async with asyncio.timeout(self._settings.election_timeout_ms / 1000):
+            async with asyncio.timeout(self.settings.election_timeout_ms / 1000):
                 await self._answered.wait()
         except TimeoutError:
             return None
         return self._answer
 
 
+@dataclass(eq=False)
 class Receiving:
     """The snapshot that this server receives: at most one at a time, written by one task."""
 
-    def __init__(
-        self,
-        snapshots: SnapshotStore,
-        executor: Executor,
-        acknowledge: Callable[[str, SnapshotMeta, int, bool], None],
-        received: Callable[[SnapshotMeta, str], Awaitable[None]],
-        *,
-        is_needed: Callable[[SnapshotMeta], bool] = lambda meta: True,
-    ) -> None:
-        """`acknowledge(sender, meta, offset, refused)` answers a chunk. `received(meta, sender)` is
-        called once the snapshot is durable here, or if it is not needed; it may take long."""
-        self._snapshots = snapshots
-        self._executor = executor
-        self._acknowledge = acknowledge
-        self._received = received
-        self._is_needed = is_needed
+    snapshots: SnapshotStore
+    executor: Executor
+    #: `acknowledge(sender, meta, offset, refused)` answers a chunk.
+    acknowledge: Callable[[str, SnapshotMeta, int, bool], None]
+    #: Called with the sender once the snapshot is durable here, or is not needed; it may take long.
+    received: Callable[[SnapshotMeta, str], Awaitable[None]]
+    is_needed: Callable[[SnapshotMeta], bool] = lambda meta: True
+
+    def __post_init__(self) -> None:
         self._chunks: asyncio.Queue[SnapshotChunk] = asyncio.Queue(_QUEUED_CHUNKS_MAX)
-        self._meta: SnapshotMeta | None = None
         self._incoming: IncomingSnapshot | None = None
         self._installing: SnapshotMeta | None = None
 
     def accept(self, chunk: SnapshotChunk) -> None:
         """Queue a chunk, or drop it if the queue is full; the leader sends it again."""
         if chunk.meta == self._installing:
-            self._acknowledge(chunk.sender, chunk.meta, chunk.meta.size, False)
+            self.acknowledge(chunk.sender, chunk.meta, chunk.meta.size, False)
         elif not self._chunks.full():
             self._chunks.put_nowait(chunk)
 
@@ -146,46 +135,45 @@ class Receiving:
                 # Our own state is unharmed: refuse the snapshot, and the leader may retry later.
                 logger.warning("snapshot %s refused: %s", chunk.meta.id, error)
                 await self._drop()
-                self._acknowledge(chunk.sender, chunk.meta, 0, True)
+                self.acknowledge(chunk.sender, chunk.meta, 0, True)
 
     async def _take(self, chunk: SnapshotChunk) -> None:
         loop = asyncio.get_running_loop()
         if zlib.crc32(chunk.data) != chunk.checksum:
             return  # damaged in transit; the leader sends it again
-        if not self._is_needed(chunk.meta):
+        if not self.is_needed(chunk.meta):
             # The log already has these entries, perhaps from this very snapshot whose
             # acknowledgement was lost.
             await self._drop()
             await self._hand_over(chunk)
             return
-        if self._snapshots.find(chunk.meta.id) is not None:
+        if self.snapshots.find(chunk.meta.id) is not None:
             await self._hand_over(chunk)
             return
-        if self._incoming is None or self._meta != chunk.meta:
+        if self._incoming is None or self._incoming.meta != chunk.meta:
             await self._drop()
             self._incoming = await loop.run_in_executor(
-                self._executor, self._snapshots.receive, chunk.meta
+                self.executor, self.snapshots.receive, chunk.meta
             )
-            self._meta = chunk.meta
         incoming = self._incoming
         if chunk.offset == incoming.offset:
-            await loop.run_in_executor(self._executor, incoming.write, chunk.data)
+            await loop.run_in_executor(self.executor, incoming.write, chunk.data)
         if incoming.offset < chunk.meta.size or not chunk.done:
-            self._acknowledge(chunk.sender, chunk.meta, incoming.offset, False)
+            self.acknowledge(chunk.sender, chunk.meta, incoming.offset, False)
             return
         self._incoming = None
-        await loop.run_in_executor(self._executor, incoming.finish)
+        await loop.run_in_executor(self.executor, incoming.finish)
         await self._hand_over(chunk)
 
     async def _hand_over(self, chunk: SnapshotChunk) -> None:
         self._installing = chunk.meta
         try:
-            await self._received(chunk.meta, chunk.sender)
+            await self.received(chunk.meta, chunk.sender)
         finally:
             self._installing = None
 
     async def _drop(self) -> None:
         """Discard an incomplete snapshot."""
-        incoming, self._incoming, self._meta = self._incoming, None, None
+        incoming, self._incoming = self._incoming, None
         if incoming is not None:
-            await asyncio.get_running_loop().run_in_executor(self._executor, incoming.abort)
+            await asyncio.get_running_loop().run_in_executor(self.executor, incoming.abort)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Protocol
 
 from registry.errors import NoLeader, StorageError
@@ -47,7 +48,6 @@ class Reads:
     def __init__(self, machine: StateMachine, gate: ReadGate, *, hold_timeout_s: float) -> None:
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
-        self._searches = Searches(machine)
         self._summaries = Summaries(machine)
         self._gate = gate
         self._hold_timeout_s = hold_timeout_s
@@ -55,6 +55,11 @@ class Reads:
         self.on_failure: Callable[[Exception], None] = lambda cause: None
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
+
+    @cached_property
+    def _searches(self) -> Searches:
+        """Created by the first search, because it follows every write from then on."""
+        return Searches(self._machine)
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.

@@ -26,7 +26,6 @@ import msgspec
 
 from registry.errors import TooLarge, Unreachable
 from registry.raft.messages import AnyMessage, Configuration
-from registry.raft.shell.transport import decode_message, encode_message
 from registry.rpc.connection import Connection, Declined, NoGreeting, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.server import Caller
@@ -35,6 +34,10 @@ from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.identification import Nonces
 
 logger = logging.getLogger("registry.server.raft")
+
+encode_message = msgspec.msgpack.Encoder().encode
+#: Raises `msgspec.DecodeError` if the bytes are not a Raft message.
+decode_message: Callable[[bytes], AnyMessage] = msgspec.msgpack.Decoder(AnyMessage).decode
 
 #: The RPC notice that carries one message.
 METHOD = "raft"
@@ -130,7 +133,7 @@ class _Link:
 
 
 class RpcTransport:
-    """Implements `registry.raft.shell.transport.Transport`. `run` owns the links."""
+    """Implements `registry.raft.shell.parts.Transport`. `run` owns the links."""
 
     def __init__(self, hello: Hello, addresses: AddressBook, settings: RpcPoolSettings) -> None:
         """`settings` apply to the connections to peers."""

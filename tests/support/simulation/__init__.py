@@ -12,9 +12,9 @@ A run (`run`) has a `cluster` of servers, `client`s whose operations are recorde
 the end. All of them share one `world`.
 
 A `server` continues after a crash with a new `life`. Each life works like
-`registry.raft.shell.loop`: `loop` feeds the core, `group_commit` runs one sync at a time and delays
-messages until the state they promise is durable, `applying` applies entries and compacts the log,
-`snapshots` sends snapshots to peers that are far behind, and `requests` keeps the open client
+`registry.raft.shell.driver`: `loop` feeds the core, `group_commit` runs one sync at a time and
+delays messages until the state they promise is durable, `applying` applies entries and compacts the
+log, `snapshots` sends snapshots to peers that are far behind, and `requests` keeps the open client
 requests. Each server counts ticks on its own clock, which may run fast or slow.
 """
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 
 from registry.raft.ready import RaftRole, Ready
+from registry.raft.shell.group_commit import must_sync
 from support.checkers import Promise, Violation, voters
 from support.clock import MS
 from support.simulation.life import Life
@@ -26,7 +27,7 @@ class GroupCommit:
     def promise(self, ready: Ready) -> None:
         """Send `ready.after`, in order, once the writes of this `Ready` are durable."""
         promises = self._life.promises(ready.after)
-        if ready.must_sync or self._unsynced:
+        if must_sync(ready) or self._unsynced:
             self._unsynced.append((ready, promises))
             if self._syncing_since is None:
                 self._start_sync()
@@ -53,7 +54,7 @@ class GroupCommit:
         self._syncing_since = None
         while self._unsynced:
             ready, promises = self._unsynced[0]
-            if ready.must_sync and ready.token > token:
+            if must_sync(ready) and ready.token > token:
                 break
             self._unsynced.popleft()
             self._complete(ready, promises)

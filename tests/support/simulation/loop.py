@@ -1,4 +1,4 @@
-"""The loop around one server's core, like `registry.raft.shell.loop`.
+"""The loop around one server's core, like `registry.raft.shell.driver`.
 
 It passes inputs to the core, and executes each `Ready`.
 """
@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from registry.raft.messages import AnyMessage
 from registry.raft.ready import RaftRole, Ready, RoleChange
+from registry.raft.shell.group_commit import must_sync
 from support.checkers import Violation
 from support.clock import MS
 from support.disk import Record, State
@@ -50,7 +51,7 @@ class Loop:
             self._change_role(ready.role_change)
         life.send(life.promises(ready.now))
         life.crash_point()
-        if ready.must_sync:
+        if must_sync(ready):
             self._write(ready)
             life.crash_point()
         self.commit.promise(ready)

@@ -15,10 +15,10 @@ import msgspec
 from registry.errors import RegistryError
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
-from registry.raft.shell.transport import encode_message
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
 from registry.server.rpc import calls
 from registry.server.rpc.endpoint import ServerCalls
+from registry.server.rpc.raft_transport import encode_message
 from registry.state.base import ReadOptions
 from registry.state.machine import COMMANDS, QUERIES
 from registry.testing.agent_cluster import rpc_address

@@ -36,8 +36,8 @@ from registry.raft.messages import (
 )
 from registry.raft.progress import ProgressState
 from registry.raft.ready import RaftRole
+from registry.raft.replica import PendingWrite, Writes
 from registry.raft.transfer import TransferInProgress
-from registry.raft.writes import PendingWrite, Writes
 from support.memory_log import MemoryLog
 from support.raft_cores import Cores, configuration_entry, configuration_of, log_of
 from support.safety_rules import without

@@ -221,7 +221,7 @@ class TestOneServer:
             await driver.wait_for_leader()
             assert driver.is_leader
             assert driver.leader_id == "a"
-            assert driver.leader_address == "a:8300"
+            assert driver.configuration.servers[0].address == "a:8300"
             index, data = await driver.propose(b"hello")
             assert data == b"hello"
             assert driver.applied_index == index == driver.commit_index
@@ -466,7 +466,7 @@ class TestOneServer:
             await driver.wait_for_leader()
             await driver.barrier()
             seen: list[str] = []
-            driver._loop.core.clock_jumped = lambda: seen.append("jump")  # type: ignore[method-assign]
+            driver._core.clock_jumped = lambda: seen.append("jump")  # type: ignore[method-assign]
             now[0] += 30
             driver.try_lease_read()
             assert seen == ["jump"]
@@ -814,16 +814,16 @@ class TestThreeServers:
             leader = await trio.leader()
             await leader.propose(b"x")
             store = trio.stores[leader.server_id]
-            snapshots = leader._loop._compaction._parts.snapshots
+            snapshots = leader._compaction._parts.snapshots
             ahead = SnapshotMeta("1-1000-ab", 1000, leader.term, leader.configuration)
             view = store.snapshot()
             meta = write_snapshot(snapshots, ahead, WordMachine(store).dump(view))
             # This server leads now, so it does not need the prepared snapshot.
-            await leader._loop._compaction._snapshot_received(meta, "b")
+            await leader._compaction._snapshot_received(meta, "b")
             assert isinstance(store, CountingStore)
             assert store.staged == 1
             old = msgspec.structs.replace(meta, index=1)
-            await leader._loop._compaction._snapshot_received(old, "b")
+            await leader._compaction._snapshot_received(old, "b")
             assert store.staged == 1, "an old snapshot is not staged"
             await leader.propose(b"y")
 

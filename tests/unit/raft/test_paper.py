@@ -24,6 +24,7 @@ from registry.raft.messages import (
     VoteRequest,
 )
 from registry.raft.ready import RaftRole
+from registry.raft.shell.group_commit import must_sync
 from support.memory_log import MemoryLog
 from support.raft_cores import Cores, configuration_of, log_of
 
@@ -528,7 +529,7 @@ def test_96_a_server_asks_before_it_raises_its_term() -> None:
     core.tick(2 * T)
     assert (core.role, core.term) == (PRE, 1)
     ready = core.ready()
-    assert not ready.must_sync
+    assert not must_sync(ready)
     assert [(m.receiver, m.term) for m in ready.now] == [("b", 2), ("c", 2)]
     core.receive(VoteReply(sender="b", receiver="a", term=2, granted=True, pre=True))
     assert (core.role, core.term) == (CANDIDATE, 2)

@@ -21,11 +21,10 @@ from registry.errors import (
 from registry.raft.membership import AddLearner, ChangePending, ConfigChange
 from registry.raft.messages import HeartbeatRequest
 from registry.raft.shell.reports import NEVER_MS
-from registry.raft.shell.transport import encode_message
 from registry.rpc.connection import dial
 from registry.rpc.stream import Hello
 from registry.server.rpc import calls
-from registry.server.rpc.raft_transport import METHOD
+from registry.server.rpc.raft_transport import METHOD, encode_message
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.queries import ListNodes
 from registry.state.kv import KvGet, KvList, KvSet

@@ -105,7 +105,7 @@ async def test_a_leader_follows_the_attached_gossip_pool() -> None:
 
 async def test_a_moved_server_updates_its_address() -> None:
     async with one_server(started_at="10.9.9.9:8300") as server:
-        await until(lambda: server.driver.leader_address == "10.0.0.1:8300")
+        await until(lambda: server.address_of(server.driver.leader_id) == "10.0.0.1:8300")
         assert server.driver.configuration.servers[0].role is VotingRole.VOTER
 
 

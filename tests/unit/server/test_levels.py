@@ -7,7 +7,7 @@ import pytest
 from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
-from registry.server.levels import require_level
+from registry.server.levels import validate_level
 from registry.server.members import servers_of
 from registry.values.members import Member, MemberStatus
 from support.pool import server_id
@@ -36,7 +36,7 @@ def member(name: str, level: int, status: MemberStatus = MemberStatus.ALIVE) -> 
     ],
 )
 def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> None:
-    require_level(2, SERVERS, servers_of(members, "dc1"))
+    validate_level(2, SERVERS, servers_of(members, "dc1"))
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_a_level_that_all_servers_have_is_accepted(members: list[Member]) -> Non
 )
 def test_the_error_names_the_server_that_is_too_old(members: list[Member], name: str) -> None:
     with pytest.raises(ServerTooOld, match=f"server {name} is too old .* upgrade it first"):
-        require_level(2, SERVERS, servers_of(members, "dc1"))
+        validate_level(2, SERVERS, servers_of(members, "dc1"))
 
 
 def test_the_first_level_has_no_tag() -> None:

@@ -21,12 +21,12 @@ from registry.raft.messages import (
 )
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.settings import RaftSettings
-from registry.raft.shell.transport import encode_message
 from registry.rpc.connection import dial
 from registry.rpc.pool import RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.rpc import identification, raft_transport
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
+from registry.server.rpc.raft_transport import encode_message
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports

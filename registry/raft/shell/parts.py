@@ -1,13 +1,19 @@
-"""The interface of the replicated state machine that consensus needs."""
+"""The parts that one server's shell works with, and the interfaces of those from higher layers."""
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from registry.background import Pace
-from registry.raft.messages import Entry
-from registry.storage.store import Snapshot, Staged
+from registry.raft.messages import AnyMessage, Configuration, Entry
+from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.settings import RaftSettings
+from registry.raft.shell.snapshots import SnapshotStore
+from registry.storage.store import Snapshot, Staged, Store
 
 
 class Machine(Protocol):
@@ -47,3 +53,36 @@ class Machine(Protocol):
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Do `prepare` and `install` in one call."""
         ...
+
+
+class Transport(Protocol):
+    """Sends messages to peers, through one bounded queue each; drops them when it is full (R-5).
+
+    Raft tolerates lost messages, so a transport never blocks and never raises.
+    """
+
+    def set_peers(self, configuration: Configuration) -> None:
+        """Set the peers and their addresses, at start and after each configuration change."""
+        ...
+
+    def send(self, messages: Sequence[AnyMessage]) -> None:
+        """Queue messages, in order per receiver. Never blocks; messages may be lost."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class ShellParts:
+    """A server's identity, its stores, its connection to the peers and its limits."""
+
+    server_id: str
+    store: Store
+    log: DiskLog
+    machine: Machine
+    snapshots: SnapshotStore
+    transport: Transport
+    settings: RaftSettings
+    rng: random.Random
+    #: Snapshots are written and read in this single thread, never on the event loop.
+    executor: ThreadPoolExecutor = field(
+        default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
+    )

@@ -1,0 +1,208 @@
+"""This server's requests that wait for consensus, with the futures of their callers."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from registry.errors import NotLeader, OutcomeUnknown, Overloaded, Rejected, Unavailable
+from registry.raft.core import RaftCore
+from registry.raft.messages import Entry, EntryKind
+from registry.raft.ready import Ready
+from registry.raft.shell.settings import RaftSettings
+
+
+def fail(future: asyncio.Future[Any], error: Exception) -> None:
+    """Set the exception, unless the caller was cancelled."""
+    if not future.done():
+        future.set_exception(error)
+
+
+class Waiters(list[asyncio.Future[None]]):
+    """The futures of the callers that wait for one event."""
+
+    def join(self) -> asyncio.Future[None]:
+        """Return a new future, which `resolve` completes."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.append(future)
+        return future
+
+    def resolve(self) -> None:
+        """Complete all futures: the event has happened."""
+        for future in self:
+            if not future.done():
+                future.set_result(None)
+        self.clear()
+
+    def refuse(self, leader_id: str | None) -> None:
+        """Fail each future with its own `NotLeader` exception."""
+        for future in self:
+            fail(future, NotLeader(leader_id))
+
+
+@dataclass(slots=True)
+class _Proposal:
+    """A command that is not appended yet, and the future for its result."""
+
+    data: bytes
+    kind: EntryKind
+    future: asyncio.Future[Any]
+
+
+@dataclass(slots=True)
+class _Appended:
+    """The future for the result of an appended entry, and the entry's term."""
+
+    term: int
+    size: int
+    future: asyncio.Future[Any]
+
+
+class Proposals:
+    """This server's own proposals, from the call to the result.
+
+        add ─> waits for the next step ─ append_to(core) ─> appended, by index ─ answer ─> result
+
+    A proposal that fails before the append will definitely not take effect. After the append, the
+    outcome of a failure is unknown (R-66).
+    """
+
+    def __init__(self, settings: RaftSettings) -> None:
+        self._settings = settings
+        self._waiting: list[_Proposal] = []
+        self._appended: dict[int, _Appended] = {}  # by index
+        self._bytes = 0  # of the waiting and the appended proposals
+
+    def add(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
+        """Queue a command; returns a future for its result. Raises `Overloaded`."""
+        count = len(self._waiting) + len(self._appended)
+        # The core has the same limits, but would refuse the whole group because of its last member.
+        too_many_bytes = self._bytes + len(data) > self._settings.proposal_bytes_max
+        if count >= self._settings.proposals_max or too_many_bytes:
+            raise Overloaded(f"{count} commands are waiting to be committed; retry later")
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._waiting.append(_Proposal(data, kind, future))
+        self._bytes += len(data)
+        return future
+
+    def append_to(self, core: RaftCore) -> None:
+        """Append all waiting proposals, with one call per run of the same kind."""
+        if not self._waiting:
+            return
+        proposals, self._waiting = self._waiting, []
+        for kind, group in itertools.groupby(proposals, key=lambda proposal: proposal.kind):
+            batch = list(group)
+            try:
+                positions = core.propose([proposal.data for proposal in batch], kind)
+            except (Rejected, Unavailable) as error:
+                for proposal in batch:
+                    self._bytes -= len(proposal.data)
+                    fail(proposal.future, error)
+                continue
+            for proposal, (term, index) in zip(batch, positions, strict=True):
+                self._appended[index] = _Appended(term, len(proposal.data), proposal.future)
+
+    def expect(self, term: int, index: int, future: asyncio.Future[Any]) -> None:
+        """Resolve `future` when the entry with this term and index is applied."""
+        self._appended[index] = _Appended(term, 0, future)
+
+    def answer(
+        self, entries: Sequence[Entry], results: Sequence[Any], leader_id: str | None
+    ) -> None:
+        """Resolve the futures of applied entries with their results."""
+        for entry, result in zip(entries, results, strict=True):
+            appended = self._appended.pop(entry.index, None)
+            if appended is None:
+                continue
+            self._bytes -= appended.size
+            if appended.future.done():
+                continue  # the caller was cancelled
+            if appended.term == entry.term:
+                appended.future.set_result(result)
+            else:
+                # Another leader's entry is committed at this index, so the proposal is lost for
+                # good.
+                appended.future.set_exception(NotLeader(leader_id))
+
+    def fail_appended(self, reason: str) -> None:
+        """Fail the appended proposals: this server will not learn their outcome."""
+        for appended in self._appended.values():
+            self._bytes -= appended.size
+            fail(appended.future, OutcomeUnknown(f"outcome unknown: {reason}"))
+        self._appended.clear()
+
+    def end(self) -> None:
+        self.fail_appended("the server stopped")
+        for proposal in self._waiting:
+            fail(proposal.future, NotLeader(None))
+        self._waiting.clear()
+
+
+class WaitingReads:
+    """This server's waiting reads, from the call until the applied state may answer them.
+
+        add ─> wanted ─ begin ─> core confirms leadership ─ settle ─> index is applied ─> resolved
+
+    The core sees all reads that arrive between two steps as one. See `registry.raft.reads`.
+    """
+
+    def __init__(self) -> None:
+        self._wanted = {True: Waiters(), False: Waiters()}  # key: whether the reads are consistent
+        self._contexts = itertools.count(1)
+        self._begun: dict[int, Waiters] = {}  # by context
+        #: Confirmed reads that wait until their index is applied: (index, context, waiters).
+        self._confirmed: list[tuple[int, int, Waiters]] = []
+
+    def add(self, *, consistent: bool) -> asyncio.Future[None]:
+        return self._wanted[consistent].join()
+
+    def begin(self, core: RaftCore) -> None:
+        """Pass the reads that arrived since the last step to the core."""
+        for consistent, waiters in self._wanted.items():
+            if not waiters:
+                continue
+            context = next(self._contexts)
+            try:
+                core.read(context, consistent=consistent)
+            except Unavailable as error:
+                for future in waiters:
+                    fail(future, error)
+            else:
+                self._begun[context] = waiters
+            self._wanted[consistent] = Waiters()
+
+    def settle(self, ready: Ready, core: RaftCore) -> None:
+        """Fail or confirm the reads that `ready` names, then call `wake`."""
+        for context in ready.failed_reads:
+            self._begun.pop(context, Waiters()).refuse(core.leader_id)
+        for read in ready.reads:
+            waiters = self._begun.pop(read.context, Waiters())
+            heapq.heappush(self._confirmed, (read.index, read.context, waiters))
+        self.wake(core)
+
+    def wake(self, core: RaftCore) -> None:
+        """Resolve the confirmed reads whose index is applied."""
+        applied = core.applied_index
+        while self._confirmed and self._confirmed[0][0] <= applied:
+            heapq.heappop(self._confirmed)[2].resolve()
+
+    def leadership_lost(self, leader_id: str | None) -> None:
+        """Fail all reads with `NotLeader`, even confirmed ones, so that the server forwards them.
+
+        A confirmed read waits until this server has applied its index, which needs the local disk.
+        If this server lost leadership because its disk hangs, that wait would never end.
+        """
+        confirmed = (waiters for _, _, waiters in self._confirmed)
+        for waiters in [*self._begun.values(), *confirmed]:
+            waiters.refuse(leader_id)
+        self._begun.clear()
+        self._confirmed.clear()
+
+    def end(self) -> None:
+        self.leadership_lost(None)
+        for waiters in self._wanted.values():
+            waiters.refuse(None)
