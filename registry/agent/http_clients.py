@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from registry.config.tls import load_authorities
+from registry.config.values import AgentConfig
 
 if TYPE_CHECKING:
     import httpx
@@ -33,6 +34,11 @@ class ClientTls:
     ca_path: str = ""
     cert_file: str = ""
     key_file: str = ""
+
+
+def client_tls(config: AgentConfig) -> ClientTls | None:
+    files = ClientTls(config.ca_file, config.ca_path, config.cert_file, config.key_file)
+    return files if config.enable_agent_tls_for_checks else None
 
 
 class HttpClients:

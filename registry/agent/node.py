@@ -1,7 +1,7 @@
 """`AgentNode`: creates the parts of one agent, connects them, and starts and stops them.
 
-    role: a server (store, consensus) or a client           replicated state (`roles`)
-    gossip pools                                            members of the cluster (`pools`)
+    role: a server (store, consensus) or a client           replicated state
+    gossip pools                                            members of the cluster
     local services, checks ─ anti-entropy                   state of this node
     facade ─ HTTP and DNS servers, watches                  front ends
     watching configuration files ─ reload                   changes without a restart
@@ -18,9 +18,8 @@ import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Protocol, TextIO
+from typing import NamedTuple, Protocol, TextIO
 
-from registry.agent.anti_entropy import AntiEntropy
 from registry.agent.facade import AgentFacade, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import concerns
@@ -29,25 +28,20 @@ from registry.agent.gossip.joining import join_at_start, join_plans, keep_joinin
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.identity import node_id, server_id
-from registry.agent.local.settings import LocalSettings
+from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.local.orders import Orders
 from registry.agent.local.state import LocalState
-from registry.agent.node_facts import node_facts
-from registry.agent.operator_orders import Orders
-from registry.agent.persistence import Persistence
-from registry.agent.plugin_life import PluginLife
+from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
+from registry.agent.process.startup import AgentStartup
 from registry.agent.reloading import Reloader
 from registry.agent.remote_exec import RemoteExec
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.sinks import MetricsFeed
 from registry.agent.watches.runner import Render, Watches
-from registry.config.files import edits
-from registry.config.flags import AgentFlags
-from registry.config.loading import LoadedConfig, file_formats
-from registry.config.values import AgentConfig
-from registry.errors import ConfigError, RegistryError, StorageError
-from registry.plugins import Plugins
+from registry.errors import RegistryError, StorageError
+from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
 from registry.server.change_feed import RowView
 from registry.storage.store import Store
@@ -76,42 +70,29 @@ class FrontEnd(Protocol):
     def configure(self, agent: AgentFacade) -> None: ...
 
 
-class MakeFrontEnd(Protocol):
-    """Creates a front end for an agent. The caller passes it in, so that the agent imports none.
+class FrontEnds(NamedTuple):
+    """What the agent needs of the layers above it, which it cannot import."""
 
-    `Render` for watches and `RowView` for the change feed are passed in for the same reason; they
-    convert data to the form of the API.
-    """
-
-    def __call__(self, agent: AgentFacade) -> FrontEnd: ...
+    makers: Sequence[Callable[[AgentFacade], FrontEnd]]
+    #: These convert data to the form of the API, for watches and for the change feed.
+    render_watch: Render
+    show_record: RowView
 
 
 class AgentNode:
     """One agent, from its configuration to its end."""
 
-    def __init__(
-        self,
-        loaded: LoadedConfig,
-        *,
-        flags: AgentFlags,
-        plugins: Plugins,
-        make_faces: Sequence[MakeFrontEnd],
-        render_watch: Render,
-        show_record: RowView,
-        tap: LogTap,
-    ) -> None:
+    def __init__(self, startup: AgentStartup, front_ends: FrontEnds, tap: LogTap) -> None:
         """Read or create the id of this node; a server opens its store for this.
 
         `run` closes the store. Raises `ConfigError` and `StorageError`.
         """
-        self.loaded = loaded
-        self.plugins = plugins
-        self._make_faces = make_faces
-        self._render_watch = render_watch
-        self._show_record = show_record
-        self._flags = flags
+        self._startup = startup
+        self.config = config = startup.loaded.config
+        self.plugins = plugins = startup.plugins
+        self._front_ends = front_ends
         self._tap = tap
-        self._metrics = Metrics.from_config(loaded.config)
+        self._metrics = Metrics.from_config(config)
         plugins.count_in(self._metrics)
         self._stopping = asyncio.Event()
         self._leaving = False
@@ -126,7 +107,6 @@ class AgentNode:
         self.on_closing: Callable[[], None] = lambda: None
         #: Set once the agent serves requests.
         self.running = asyncio.Event()
-        config = loaded.config
         self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
         _make_directory(self.data_dir)
         self._store: Store | None = None
@@ -137,10 +117,6 @@ class AgentNode:
             self.node_id = server_id(stored, self.data_dir, config.node_id)
         else:
             self.node_id = node_id(self.data_dir, config.node_id)
-
-    @property
-    def config(self) -> AgentConfig:
-        return self.loaded.config
 
     def stop(self, reason: str, *, leave: bool = False) -> None:
         """Stop the agent; `run` returns after everything is closed. `leave` also leaves the
@@ -167,16 +143,12 @@ class AgentNode:
                     group.create_task(self._end_on_failure()),
                 ]
                 async with self._agent(role) as reloader:
-                    reloading = [
-                        group.create_task(self._follow_files(reloader)),
-                        group.create_task(self._reload_on_request(reloader)),
-                    ]
+                    reloading = group.create_task(reloader.run(self._reload_wanted))
                     self.running.set()
                     await self._stopping.wait()
                     # Cancelled first: the thread that watches the files takes up to 50 ms to end,
                     # and the process waits for it.
-                    for task in reloading:
-                        task.cancel()
+                    reloading.cancel()
                 for task in tasks:
                     task.cancel()
         finally:
@@ -215,7 +187,7 @@ class AgentNode:
             self.data_dir,
             self.plugins,
             self._metrics,
-            self._show_record,
+            self._front_ends.show_record,
         )
         role.server.on_failure = self._fail
         return role
@@ -235,30 +207,10 @@ class AgentNode:
     @asynccontextmanager
     async def _agent(self, role: AgentRole) -> AsyncIterator[Reloader]:
         """Run all parts around the role. They stop when the context ends."""
-        config = self.config
-        backend = role.backend
-        local = LocalState(
-            node_name=config.node_name,
-            check_types=self.plugins.check_type,
-            settings=LocalSettings.from_config(config),
-            backend=backend,
-            persistence=Persistence(self.data_dir),
-        )
-        orders = Orders(
-            local,
-            backend,
-            node=config.node_name,
-            datacenter=config.datacenter,
-            files=lambda: reloader.loaded.service_files,
-        )
-        sync = AntiEntropy(
-            local,
-            backend,
-            node_facts(config, self.node_id),
-            interval_s=config.ae_interval_ns / SECOND,
-            cluster_size=lambda: len(pools.members()),
-            orders=orders,
-        )
+        config, loaded, backend = self.config, self._startup.loaded, role.backend
+        local = LocalState(config, self.plugins.check_type, backend, self.data_dir)
+        orders = Orders(local, backend, files=lambda: reloader.loaded.service_files)
+        sync = AntiEntropy(local, backend, self.node_id, lambda: len(pools.members()), orders)
 
         def on_event(name: str, payload: bytes) -> None:
             if name == NEW_LEADER:
@@ -282,7 +234,7 @@ class AgentNode:
             local=local,
             membership=pools,
             plugins=self.plugins,
-            reload=self._refuse_reload,
+            reload=lambda: reloader.reload(),
             leave=self._leave,
             metrics=self._metrics,
             wants_origin=self._wants_origin(),
@@ -290,33 +242,26 @@ class AgentNode:
             log_tap=self._tap,
             datacenters=role.datacenters,
         )
-        watches = Watches(facade, self.plugins, render=self._render_watch)
-        faces = [make(facade) for make in self._make_faces]
+        watches = Watches(facade, self.plugins, render=self._front_ends.render_watch)
+        faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = MetricsFeed(self._metrics, self.plugins.metrics_sinks())
 
-        def update_plugins() -> None:
-            role.use_plugins(self.plugins)
-            metrics_feed.replace(self.plugins.metrics_sinks())
-            facade.wants_origin = self._wants_origin()
+        def on_config() -> None:
+            role.configure(facade)
             for face in faces:
                 face.configure(facade)
 
-        life = PluginLife(self.plugins, config, self.node_id, self.data_dir, follow=update_plugins)
-        reloader = Reloader(
-            self.loaded,
-            flags=self._flags,
-            plugins=self.plugins,
-            local=local,
-            sync=sync,
-            watches=watches,
-            facade=facade,
-            facts=lambda config: node_facts(config, self.node_id),
-            reconfigure=[self._reconfigure, role.configure, *(face.configure for face in faces)],
-            tap=self._tap,
-            plugin_life=life,
+        def on_plugins() -> None:
+            role.use_plugins(self.plugins)
+            metrics_feed.replace(self.plugins.metrics_sinks())
+            facade.wants_origin = self._wants_origin()
+            on_config()
+
+        lifecycle = Lifecycle(self.plugins, agent_facts(config, self.node_id, self.data_dir))
+        reloader: Reloader = Reloader(
+            self._startup, facade, sync, watches, lifecycle, on_config, on_plugins
         )
-        facade.reload = reloader.reload
-        await local.start(self.loaded.services, self.loaded.checks)
+        await local.start(loaded.services, loaded.checks)
         await pools.start()
         role.use_pools(pools)
         try:
@@ -332,13 +277,17 @@ class AgentNode:
                     tasks.append(group.create_task(self._coordinates(facade, pools).run()))
                 if not config.disable_remote_exec:
                     tasks.append(group.create_task(RemoteExec(facade).run()))
-                watches.replace(self.loaded.watches)
+                watches.replace(loaded.watches)
                 await self._join_at_start(pools)
                 tasks += [
                     group.create_task(keep_joining(pools, plan)) for plan in join_plans(config)
                 ]
-                async with life.running():
+                # Plugins use the HTTP API, so they start after it and stop before it.
+                await lifecycle.start()
+                try:
                     yield reloader
+                finally:
+                    await lifecycle.stop()
                 await self._stop_gracefully(role, pools)
                 self._left.set()
                 for face in faces:
@@ -351,10 +300,6 @@ class AgentNode:
                 await face.stop()
             pools.close()
             self.plugins.close()
-
-    def _reconfigure(self, agent: AgentFacade) -> None:
-        telemetry = agent.config.telemetry
-        self._metrics.set_filters(telemetry.prefix_filter, telemetry.filter_default)
 
     def _wants_origin(self) -> bool:
         return any(sink.wants_origin for sink in self.plugins.change_sinks())
@@ -399,40 +344,10 @@ class AgentNode:
             cluster_size=lambda: len(pools.members()),
         )
 
-    async def _refuse_reload(self) -> Any:
-        raise ConfigError("the agent is still starting; try again")
-
     async def _leave(self) -> None:
         """Leave the cluster and return when the other members know. The process ends after that."""
         self.stop("leave", leave=True)
         await self._left.wait()
-
-    # Running
-
-    async def _follow_files(self, reloader: Reloader) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._follow_edits(reloader))
-            # The first step of that task starts the watching. This reload then finds edits made
-            # since the files were read at the start.
-            await asyncio.sleep(0)
-            await self._reload(reloader, only_if_changed=True)
-
-    async def _follow_edits(self, reloader: Reloader) -> None:
-        async for names in edits(self.loaded.paths, lambda: file_formats(self.plugins).keys()):
-            logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
-            await self._reload(reloader, only_if_changed=True)
-
-    async def _reload_on_request(self, reloader: Reloader) -> None:
-        while True:
-            await self._reload_wanted.wait()
-            self._reload_wanted.clear()
-            await self._reload(reloader, only_if_changed=False)
-
-    async def _reload(self, reloader: Reloader, *, only_if_changed: bool) -> None:
-        try:
-            await reloader.reload(only_if_changed=only_if_changed)
-        except RegistryError as problem:
-            logger.error("reload failed, nothing was changed: error=%s", problem)
 
 
 def _make_directory(data_dir: Path | None) -> None:

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+import msgspec
 from msgspec.structs import replace
 
-from registry.agent.anti_entropy import AntiEntropy, NodeFacts
 from registry.agent.facade import AgentFacade
-from registry.agent.local.settings import LocalSettings
-from registry.agent.local.state import LocalState
-from registry.agent.plugin_life import PluginLife
-from registry.agent.process.logs import LogTap, set_level
+from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.process.logs import set_level
+from registry.agent.process.startup import AgentStartup
 from registry.agent.watches.runner import Watches
-from registry.config.flags import AgentFlags
+from registry.config.files import edits
 from registry.config.loading import (
     LoadedConfig,
     file_formats,
@@ -30,52 +29,71 @@ from registry.config.loading import (
 )
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
-from registry.config.values import AgentConfig
-from registry.errors import ConfigError
-from registry.plugins import Plugins
+from registry.errors import ConfigError, RegistryError
+from registry.plugins.lifecycle import Lifecycle
 
 logger = logging.getLogger("registry.agent")
 
 
 class Reloader:
-    """Holds the current configuration and replaces it. Reloads run one at a time."""
+    """Holds the current configuration and replaces it. Reloads run one at a time.
+
+    `on_config` and `on_plugins` update the other parts of the agent, after the keys or the
+    contributions of plugins have changed.
+    """
 
     def __init__(
         self,
-        loaded: LoadedConfig,
-        *,
-        flags: AgentFlags,
-        plugins: Plugins,
-        local: LocalState,
+        startup: AgentStartup,
+        facade: AgentFacade,
         sync: AntiEntropy,
         watches: Watches,
-        facade: AgentFacade,
-        facts: Callable[[AgentConfig], NodeFacts],
-        reconfigure: Sequence[Callable[[AgentFacade], None]],
-        tap: LogTap,
-        plugin_life: PluginLife,
+        lifecycle: Lifecycle,
+        on_config: Callable[[], None],
+        on_plugins: Callable[[], None],
     ) -> None:
-        self.loaded = self._started = loaded
-        self._flags = flags
-        self._plugins = plugins
-        self._local = local
+        self._flags, self._plugins, self._started = startup
+        self.loaded = self._started
+        self._facade = facade
         self._sync = sync
         self._watches = watches
-        self._facade = facade
-        self._facts = facts
-        self._reconfigure = reconfigure
-        self._tap = tap
-        self._plugin_life = plugin_life
+        self._lifecycle = lifecycle
+        self._on_config, self._on_plugins = on_config, on_plugins
+        self._plugin_generation = self._plugins.generation
         self._reloading = asyncio.Lock()
         #: Hooks that wait for a restart, by plugin, as last reported.
         self._reported: dict[str, list[str]] = {}
 
+    async def run(self, wanted: asyncio.Event) -> None:
+        """Reload after each edit, and each time that `wanted` is set, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._follow_edits())
+            # The first step of that task starts the watching. This reload then finds edits made
+            # since the files were read at the start.
+            await asyncio.sleep(0)
+            await self._try_reload(only_if_changed=True)
+            while True:
+                await wanted.wait()
+                wanted.clear()
+                await self._try_reload(only_if_changed=False)
+
+    async def _follow_edits(self) -> None:
+        async for names in edits(self.loaded.paths, lambda: file_formats(self._plugins).keys()):
+            logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
+            await self._try_reload(only_if_changed=True)
+
+    async def _try_reload(self, *, only_if_changed: bool) -> None:
+        try:
+            await self.reload(only_if_changed=only_if_changed)
+        except RegistryError as problem:
+            logger.error("reload failed, nothing was changed: error=%s", problem)
+
     async def reload(self, *, only_if_changed: bool = False) -> ReloadReport:
         """Read the configuration again and apply the changes that need no restart.
 
-        A requested reload runs every watch handler again. A reload after an edit
-        (`only_if_changed`) does nothing if no value changed. Raises `ConfigError` that names file,
-        line and key; then nothing has changed.
+        A requested reload renews certificates and runs every watch handler again. A reload after an
+        edit (`only_if_changed`) leaves alone what has not changed. Raises `ConfigError` that names
+        file, line and key; then nothing has changed.
         """
         async with self._reloading:
             before = self._plugins.settings
@@ -86,13 +104,14 @@ class Reloader:
                     return report
                 for warning in new.warnings:
                     logger.warning("%s", warning)
-                in_force = reloaded_config(self._facade.config, new.config)
-                await self._plugin_life.apply_settings(new.plugin_settings)
-                await self._apply(in_force, new)
+                await self._configure_plugins(new.plugin_settings)
+                await self._apply(new, all_parts=not only_if_changed)
             except BaseException:
-                await self._plugin_life.apply_settings(before)
+                await self._configure_plugins(before)
                 raise
-            await self._plugin_life.notify(before)
+            after = new.plugin_settings
+            if changed := {name for name in after if after[name] != before.get(name)}:
+                await self._lifecycle.settings_changed(changed)
             report = replace(report, items=(*report.items, *self._plugins_needing_restart()))
             # Reports compare with the configuration that was read last, so that a change that needs
             # a restart is reported once.
@@ -134,15 +153,29 @@ class Reloader:
             if name not in reported
         ]
 
-    async def _apply(self, config: AgentConfig, loaded: LoadedConfig) -> None:
+    async def _configure_plugins(self, settings: Mapping[str, msgspec.Struct]) -> None:
+        """Apply settings. A plugin is enabled if it has the settings that it requires."""
+        await asyncio.to_thread(self._plugins.configure, settings)  # it calls the plugins
+        if self._plugins.generation != self._plugin_generation:
+            self._plugin_generation = self._plugins.generation
+            self._on_plugins()
+
+    async def _apply(self, new: LoadedConfig, *, all_parts: bool) -> None:
+        old, facade = self.loaded, self._facade
+        # The handler of a watch may belong to a plugin.
+        watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
         # The steps that can fail come first.
-        self._watches.prepare(loaded.watches)
-        await self._local.apply_definitions(loaded.services, loaded.checks)
-        self._sync.trigger_full()
-        self._local.reconfigure(LocalSettings.from_config(config))
-        self._facade.config = config
-        self._sync.set_facts(self._facts(config))
-        set_level(level_of(config.log_level), self._tap)
-        for configure in self._reconfigure:
-            configure(self._facade)
-        self._watches.replace(loaded.watches)
+        if all_parts or watches_differ:
+            self._watches.prepare(new.watches)
+        await facade.local.apply_definitions(new.services, new.checks)
+        self._sync.files_edited()
+        if all_parts or new.config != old.config:
+            config = facade.config = reloaded_config(facade.config, new.config)
+            facade.local.reconfigure(config)
+            self._sync.reconfigure(config)
+            set_level(level_of(config.log_level), facade.log_tap)
+            telemetry = config.telemetry
+            facade.metrics.set_filters(telemetry.prefix_filter, telemetry.filter_default)
+            self._on_config()
+        if all_parts or watches_differ:
+            self._watches.replace(new.watches)

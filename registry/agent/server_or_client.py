@@ -17,7 +17,7 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.gossip_events import ORDER, PREFIX
 from registry.agent.gossip.pools import Pools
-from registry.agent.node_facts import node_meta, tagged_addresses
+from registry.agent.local.anti_entropy import node_registration
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
@@ -279,14 +279,15 @@ def _make_server(
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
     )
+    node = node_registration(config, node_id)
     facts = LocalServerFacts(
         node_id=node_id,
         node_name=config.node_name,
         address=config.advertise_addr,
         datacenter=config.datacenter,
         server_port=config.ports.server,
-        tagged_addresses=tagged_addresses(config),
-        node_meta=node_meta(config),
+        tagged_addresses=node.tagged_addresses or {},
+        node_meta=node.node_meta or {},
     )
     network.bind()
     settings = ServerSettings(

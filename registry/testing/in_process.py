@@ -20,8 +20,9 @@ from typing import Any
 
 import httpx
 
-from registry.agent.node import AgentNode
+from registry.agent.node import AgentNode, FrontEnds
 from registry.agent.process.logs import LogTap
+from registry.agent.process.startup import AgentStartup
 from registry.config.flags import parse_agent_flags
 from registry.config.loading import load_flags
 from registry.dns import DnsServer
@@ -97,15 +98,8 @@ async def agent_in_process(
         loaded = load_flags(flags, loaded_plugins)
         loaded_plugins.narrow(loaded.config.plugins)
         loaded_plugins.configure(loaded.plugin_settings)
-        node = AgentNode(
-            loaded,
-            flags=flags,
-            plugins=loaded_plugins,
-            make_faces=(HttpServer, DnsServer),
-            render_watch=render_watch,
-            show_record=show_record,
-            tap=LogTap(),
-        )
+        front_ends = FrontEnds((HttpServer, DnsServer), render_watch, show_record)
+        node = AgentNode(AgentStartup(flags, loaded_plugins, loaded), front_ends, LogTap())
         async with asyncio.TaskGroup() as group:
             running = group.create_task(node.run())
             await _serving(node, running)

@@ -16,6 +16,8 @@ PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 
 #: The check that shows whether the node is alive in the gossip pool.
 SERF_CHECK_ID = "serfHealth"
+#: The servers' own service; the leader maintains it in the catalog.
+SERVERS_SERVICE_ID = "consul"
 
 
 class Node(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

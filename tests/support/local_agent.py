@@ -9,23 +9,24 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Protocol
 
-from registry.agent.anti_entropy import AntiEntropy, NodeFacts
+from msgspec.structs import replace
+
 from registry.agent.checks import builtin_check_types
-from registry.agent.local.settings import LocalSettings
+from registry.agent.local.anti_entropy import AntiEntropy, node_registration
 from registry.agent.local.state import LocalState
-from registry.agent.persistence import Persistence
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.values import AgentConfig
 from support.manual_clock import ManualClock
 
 KINDS = {kind.key: kind for kind in builtin_check_types()}
-FACTS = NodeFacts(
-    name="n1",
-    id="11111111-2222-3333-4444-555555555555",
-    address="10.0.0.1",
-    datacenter="dc1",
+CONFIG = AgentConfig(
+    node_name="n1",
+    advertise_addr="10.0.0.1",
     tagged_addresses={"lan": "10.0.0.1"},
-    meta={"rack": "r1"},
+    node_meta={"rack": "r1"},
+    enable_script_checks=True,
 )
+NODE = node_registration(CONFIG, "11111111-2222-3333-4444-555555555555")
 SECOND = 1_000_000_000
 
 
@@ -34,25 +35,15 @@ class Runs(Protocol):
 
 
 def make_local(
-    clock: ManualClock,
-    *,
-    data_dir: Path | None = None,
-    backend: Any = None,
-    settings: LocalSettings | None = None,
+    clock: ManualClock, *, data_dir: Path | None = None, backend: Any = None, **keys: Any
 ) -> LocalState:
-    return LocalState(
-        node_name="n1",
-        check_types=KINDS.get,
-        settings=settings or LocalSettings(scripts_from_api=True, scripts_from_files=True),
-        backend=backend,
-        persistence=Persistence(data_dir),
-        clock=clock,
-        chance=random.Random(1),
-    )
+    """`keys` change the configuration."""
+    config = replace(CONFIG, **keys)
+    return LocalState(config, KINDS.get, backend, data_dir, clock, random.Random(1))
 
 
-def make_sync(local: LocalState, backend: Any, clock: ManualClock, **options: Any) -> AntiEntropy:
-    return AntiEntropy(local, backend, FACTS, clock=clock, chance=random.Random(1), **options)
+def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
+    return AntiEntropy(local, backend, NODE.id, **options)
 
 
 @asynccontextmanager

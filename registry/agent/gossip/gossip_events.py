@@ -29,7 +29,7 @@ PREFIX = "consul:event:"
 #: Sent by each new leader, with the name of its node: agents then compare with the catalog.
 NEW_LEADER = "consul:new-leader"
 
-#: Sent by the leader, with the name of a node that has an order (`registry.agent.operator_orders`).
+#: Sent by the leader, with the name of a node that has an order (`registry.agent.local.orders`).
 ORDER = "registry:order"
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -14,25 +15,29 @@ from msgspec.structs import replace
 from registry.agent.checks.base import CRITICAL, CheckContext, NeedsContext
 from registry.agent.checks.scheduler import CheckScheduler, run_check
 from registry.agent.checks.ttl import TtlRunner
-from registry.agent.clock import Clock, LoopClock, pause
-from registry.agent.http_clients import HttpClients
-from registry.agent.local.check_factory import CheckFactory, PreparedCheck
-from registry.agent.local.file_definitions import DefinitionChanges, plan_definitions
-from registry.agent.local.records import FROM_API, FROM_FILE, LocalCheck, LocalService, Records
-from registry.agent.local.settings import LocalSettings
-from registry.agent.local.sync_marks import SyncMarks
-from registry.agent.persistence import Changes, Persistence, StoredCheck, StoredService, TtlState
-from registry.agent.services import (
-    complete_service,
+from registry.agent.clock import Clock, LoopClock, Wakeup, pause
+from registry.agent.http_clients import HttpClients, client_tls
+from registry.agent.local.maintenance import (
+    MAINTENANCE,
     is_maintenance_id,
     maintenance_check,
     maintenance_id,
 )
+from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, TtlState
+from registry.agent.local.preparing import (
+    FindCheckType,
+    complete_check,
+    complete_service,
+    prepare_check,
+    service_checks,
+)
+from registry.agent.local.records import FROM_API, FROM_FILE, LocalCheck, LocalService
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
-from registry.errors import RegistryError, Rejected
-from registry.hooks import CheckResult, CheckType
-from registry.state.topics import Waiter
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError, NotFound, RegistryError, Rejected
+from registry.hooks import CheckResult
+from registry.state.topics import TopicHub, Waiter
 from registry.values.durations import SECOND
 from registry.values.quote import quote
 
@@ -41,20 +46,18 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("registry.agent")
 
-MAINTENANCE = "maintenance"
 #: Bytes that a check may add to an output that is already limited, for its own text.
 _WORDS_BYTES_MAX = 1024
 
+_Records = Mapping[str, LocalService | LocalCheck]
+
 
 class LocalState:
-    """The services and checks of this node.
+    """The services and checks of this node. Implements `LocalView` for checks.
 
     Args:
-        node_name: the name of this node.
-        check_types: returns the check type that is registered under a key, or None.
-        settings: see `LocalSettings`.
         backend: lets alias checks read other nodes; None: they cannot.
-        persistence: stores registrations; by default they are lost at a restart.
+        data_dir: where registrations are stored; None: they are lost at a restart.
         clock, chance: time and randomness; tests pass their own.
 
     Use: `await start(services, checks)` once, then `await run()` in a task, which runs the checks.
@@ -67,27 +70,36 @@ class LocalState:
 
     def __init__(
         self,
-        *,
-        node_name: str,
-        check_types: Callable[[str], CheckType | None],
-        settings: LocalSettings | None = None,
+        config: AgentConfig,
+        check_types: FindCheckType,
         backend: Backend | None = None,
-        persistence: Persistence | None = None,
+        data_dir: Path | None = None,
         clock: Clock | None = None,
         chance: random.Random | None = None,
     ) -> None:
-        self.node_name = node_name
-        self.settings = settings or LocalSettings()
-        self.http_clients = HttpClients(self.settings.tls)
+        self.config = config
+        self.node_name = config.node_name
+        self.http_clients = HttpClients(client_tls(config))
+        self.clock = clock or LoopClock()
+        self.chance = chance or random.Random()
+        #: The records by id; read-only for callers.
+        self.services: dict[str, LocalService] = {}
+        self.checks: dict[str, LocalCheck] = {}
+        #: What the catalog does not have yet, so that a sync costs what changed, not what exists.
+        #: Anti-entropy removes an entry after it has written it.
+        self.unsynced_services: dict[str, LocalService] = {}
+        self.unsynced_checks: dict[str, LocalCheck] = {}
+        self.removed_services: set[str] = set()
+        self.removed_checks: dict[str, str] = {}  # with the id of their service
+        self.sync_wanted = Wakeup(self.clock)
+        #: Writes changes to the catalog now, if possible. Anti-entropy sets it.
+        self.flush: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
+        self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}  # "" = the node
+        #: Topics of changes: ("service", id) and ("checks", service id or "").
+        self._topics = TopicHub()
+        self._check_types = check_types
         self._backend = backend
-        self._persistence = persistence or Persistence(None)
-        self._clock = clock or LoopClock()
-        self._chance = chance or random.Random()
-        self._records = Records()
-        self.services, self.checks = self._records.services, self._records.checks
-        #: For anti-entropy: the records that the catalog does not have yet, and when more are due.
-        self.sync_marks = SyncMarks(self._records, self._clock, self._chance)
-        self._factory = CheckFactory(check_types, lambda: self.settings)
+        self._persistence = Persistence(data_dir)
         self._scheduler = CheckScheduler()
         self._changing = asyncio.Lock()
         #: Reports from before a restart, until their checks are restored.
@@ -104,16 +116,28 @@ class LocalState:
 
     def checks_of(self, service_id: str, *, with_node: bool = False) -> list[LocalCheck]:
         """Return the service's checks, and with `with_node` also those of the node."""
-        return self._records.checks_of(service_id, with_node=with_node)
+        own = list(self._checks_by_service.get(service_id, {}).values())
+        return own + self.checks_of("") if with_node else own
+
+    def check_views(self) -> Mapping[str, LocalCheck]:
+        return self.checks
+
+    def has_service(self, service_id: str) -> bool:
+        return service_id in self.services
+
+    def waiting(self, service_id: str) -> AbstractContextManager[Waiter]:
+        """Return a waiter for changes of the service, its checks, and the checks of the node."""
+        topics = (("service", service_id), ("checks", service_id), ("checks", ""))
+        return self._topics.waiting(topics)
 
     def waiting_for_service(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for the service: its registration, removal, or a changed definition."""
-        return self._records.waiting_for_service(service_id)
+        return self._topics.waiting((("service", service_id),))
 
     # Start and stop
 
     async def start(
-        self, services: Iterable[ServiceDefinition] = (), checks: Iterable[CheckDefinition] = ()
+        self, services: Sequence[ServiceDefinition] = (), checks: Iterable[CheckDefinition] = ()
     ) -> None:
         """Install the definitions from files, then the registrations over HTTP from before a
         restart.
@@ -121,50 +145,42 @@ class LocalState:
         If both have the same id, the file wins and the registration is deleted. Raises
         `ConfigError` if a definition is invalid.
         """
-        stored = await self._persistence.load()
-        now = self._clock.wall()
-        self._stored_states = {
-            check_id: state for check_id, state in stored.states.items() if state.expires > now
-        }
+        stored_services, stored_checks, states = await self._persistence.load()
+        now = self.clock.wall()
+        self._stored_states = {state.check_id: state for state in states if state.expires > now}
         # Stored services come before the files, because checks in files may belong to them. Stored
         # checks come last, because they may belong to services from files.
-        for service in stored.services:
+        for service in stored_services:
             self._put_service(service.service, FROM_API, service.client)
         await self.apply_definitions(services, checks)
-        await self._restore_checks(stored.checks)
-        for check_id in stored.states.keys() - self.checks.keys():
-            self._persistence.drop_state(check_id)
-        self._stored_states = {}
-
-    async def _restore_checks(self, stored: Iterable[StoredCheck]) -> None:
-        overridden: list[str] = []
-        for item in stored:
-            if item.check.id in self.checks:
-                overridden.append(item.check.id)
-            else:
-                self._restore_check(item)
+        overridden = [each.check.id for each in stored_checks if each.check.id in self.checks]
+        for stored in stored_checks:
+            if stored.check.id not in self.checks:
+                self._restore_check(stored)
         if overridden:
             logger.info("files define checks that were registered over HTTP: checks=%s", overridden)
-            await self._persistence.apply(Changes(drop_checks=tuple(overridden)))
+            await self._persistence.save(checks=dict.fromkeys(overridden))
+        for state in states:
+            if state.check_id not in self.checks:
+                self._persistence.note_state(state.check_id, None)
+        self._stored_states = {}
 
     def _restore_check(self, stored: StoredCheck) -> None:
         """Install a stored check. It is critical until its first run, because its old status may be
         wrong by now."""
         definition = replace(stored.check, status="")
         try:
-            self._records.require_owner(definition.service_id)
+            self._validate_owner(definition.service_id)
             if stored.type:
-                prepared = PreparedCheck(definition, stored.type, None)
+                self._put_check(LocalCheck(definition, stored.type, FROM_API))
             else:
-                prepared = self._factory.prepare(definition, FROM_API)
+                self._put_check(prepare_check(definition, FROM_API, self.config, self._check_types))
         except (Rejected, DefinitionRefused) as problem:
             logger.error(
                 "cannot restore a check, it is skipped and kept on disk: check=%s error=%s",
                 definition.id,
                 problem,
             )
-            return
-        self._put_check(prepared, FROM_API)
 
     async def run(self) -> None:
         """Run checks, write TTL states and remove services that stay critical, until cancelled."""
@@ -177,32 +193,19 @@ class LocalState:
             await self.http_clients.aclose()
             await self._persistence.aclose()
 
-    def reconfigure(self, settings: LocalSettings) -> None:
+    def reconfigure(self, config: AgentConfig) -> None:
         """Apply reloaded settings. Running checks keep their old limits."""
-        self.settings = settings
-        if settings.tls is not None:
-            self.http_clients.configure(settings.tls)
-        if settings.discard_output:
+        self.config = config
+        if tls := client_tls(config):
+            self.http_clients.configure(tls)
+        if config.discard_check_output:
             for check in self.checks.values():
                 self._set_state(check, check.status, "")
-
-    async def flush(self) -> None:
-        """Write changes to the catalog now, if possible.
-
-        A failure is logged, not raised: the registration itself is complete and durable, and
-        anti-entropy retries.
-        """
-        await self.sync_marks.flush()
 
     # Registering
 
     async def add_service(
-        self,
-        definition: ServiceDefinition,
-        *,
-        source: str = FROM_API,
-        client: str = "",
-        replace_checks: bool = False,
+        self, definition: ServiceDefinition, *, client: str = "", replace_checks: bool = False
     ) -> None:
         """Register a service with its checks, or update the one with the same id.
 
@@ -213,31 +216,19 @@ class LocalState:
         """
         service = complete_service(definition)
         async with self._changing:
-            prepared = [
-                self._factory.prepare(check, source)
-                for check in self._factory.complete_of(definition)
-            ]
-            new_ids = {check.definition.id for check in prepared}
-            stale = tuple(
-                check.check_id
-                for check in self.checks_of(service.id)
-                if replace_checks
-                and check.check_id not in new_ids
-                and not is_maintenance_id(check.check_id)
+            checks = [self._prepare(check) for check in service_checks(definition)]
+            stored = {check.check_id: StoredCheck(check=check.definition) for check in checks}
+            old = self._checks_by_service.get(service.id, {}) if replace_checks else {}
+            stale = [each for each in old if each not in stored and not is_maintenance_id(each)]
+            await self._persistence.save(
+                services={service.id: StoredService(service=service, client=client)},
+                checks=stored | dict.fromkeys(stale),
             )
-            if source == FROM_API:
-                await self._persistence.apply(
-                    Changes(
-                        save_services=(StoredService(service=service, client=client),),
-                        save_checks=tuple(StoredCheck(check=each.definition) for each in prepared),
-                        drop_checks=stale,
-                    )
-                )
-            self._put_service(service, source, client)
+            self._put_service(service, FROM_API, client)
             for check_id in stale:
                 self._drop_check(check_id)
-            for check in prepared:
-                self._put_check(check, source)
+            for check in checks:
+                self._put_check(check)
 
     async def remove_service(self, service_id: str) -> bool:
         """Remove a service and its checks. Returns False if there is none. Raises `Rejected`."""
@@ -249,23 +240,29 @@ class LocalState:
                     "Failed to deregister service, it is not there: service=%s", service_id
                 )
                 return False
-            check_ids = tuple(check.check_id for check in self.checks_of(service_id))
-            await self._persistence.apply(
-                Changes(drop_services=(service_id,), drop_checks=check_ids)
-            )
+            checks = {check.check_id: None for check in self.checks_of(service_id)}
+            await self._persistence.save(services={service_id: None}, checks=checks)
             self._drop_service(service_id)
         return True
 
-    async def add_check(self, definition: CheckDefinition, *, source: str = FROM_API) -> None:
+    async def add_check(self, definition: CheckDefinition) -> None:
         """Register a check of the node or of an existing service. Raises the errors of
         `add_service`."""
         async with self._changing:
-            prepared = self._factory.prepare(self._factory.complete(definition), source)
-            self._records.require_owner(prepared.definition.service_id)
-            if source == FROM_API:
-                stored = StoredCheck(check=prepared.definition)
-                await self._persistence.apply(Changes(save_checks=(stored,)))
-            self._put_check(prepared, source)
+            check = self._prepare(definition)
+            self._validate_owner(check.service_id)
+            stored = StoredCheck(check=check.definition)
+            await self._persistence.save(checks={check.check_id: stored})
+            self._put_check(check)
+
+    def _prepare(self, definition: CheckDefinition) -> LocalCheck:
+        complete = complete_check(definition, self.config)
+        return prepare_check(complete, FROM_API, self.config, self._check_types)
+
+    def _validate_owner(self, service_id: str) -> None:
+        """Raise `Rejected` if a check cannot belong to this service; "" means the node."""
+        if service_id and service_id not in self.services:
+            raise Rejected(f"ServiceID {quote(service_id)} does not exist")
 
     async def remove_check(self, check_id: str) -> bool:
         """Remove a check. Returns False if there is none. Raises `Rejected`."""
@@ -274,7 +271,7 @@ class LocalState:
         async with self._changing:
             if check_id not in self.checks:
                 return False
-            await self._persistence.apply(Changes(drop_checks=(check_id,)))
+            await self._persistence.save(checks={check_id: None})
             self._drop_check(check_id)
         return True
 
@@ -286,25 +283,29 @@ class LocalState:
         """
         definition = maintenance_check(service_id, reason)
         async with self._changing:
-            if service_id:
-                self._records.require_service(service_id)
+            self._validate_maintenance(service_id)
             if definition.id in self.checks:
                 return
             stored = StoredCheck(check=definition, type=MAINTENANCE)
-            await self._persistence.apply(Changes(save_checks=(stored,)))
-            self._put_check(PreparedCheck(definition, MAINTENANCE, None), FROM_API)
+            await self._persistence.save(checks={definition.id: stored})
+            self._put_check(LocalCheck(definition, MAINTENANCE, FROM_API))
         _log_maintenance("entered", service_id)
 
     async def leave_maintenance(self, service_id: str = "") -> None:
         """End the maintenance mode of a service or of the node. Raises `NotFound`."""
-        if service_id:
-            self._records.require_service(service_id)
+        self._validate_maintenance(service_id)
         if await self.remove_check(maintenance_id(service_id)):
             _log_maintenance("left", service_id)
 
+    def _validate_maintenance(self, service_id: str) -> None:
+        if service_id and service_id not in self.services:
+            raise NotFound(f"No service registered with ID {quote(service_id)}")
+
+    # Definitions from files
+
     async def apply_definitions(
-        self, services: Iterable[ServiceDefinition], checks: Iterable[CheckDefinition]
-    ) -> DefinitionChanges:
+        self, services: Sequence[ServiceDefinition], checks: Iterable[CheckDefinition]
+    ) -> None:
         """Make the records from files equal to these definitions.
 
         Unchanged definitions are not touched: their checks keep running and keep their state. A
@@ -313,25 +314,43 @@ class LocalState:
 
         Raises `ConfigError` if a definition is invalid; then nothing has changed.
         """
+        given = [*(check for each in services for check in service_checks(each)), *checks]
+        completed = (complete_check(check, self.config) for check in given)
+        all_checks = {check.id: check for check in completed}
+        all_services = {service.id: service for service in map(complete_service, services)}
         async with self._changing:
-            plan = plan_definitions(self._records, self._factory, services, checks)
-            if plan.obsolete != Changes():
-                await self._persistence.apply(plan.obsolete)
-            for service in plan.services.values():
-                self._put_service(service, FROM_FILE)
-            for check in plan.checks.values():
-                self._put_check(check, FROM_FILE)
-            for check_id in plan.removed_checks:
+            new_services, gone_services = _differences(self.services, all_services)
+            new_checks, gone_checks = _differences(self.checks, all_checks)
+            prepared = [self._prepare_filed(all_checks[each], all_services) for each in new_checks]
+            orphans = [check.check_id for each in gone_services for check in self.checks_of(each)]
+            obsolete_services = _stored_files(self.services, new_services)
+            obsolete_checks = _stored_files(self.checks, new_checks + orphans)
+            if obsolete_services or obsolete_checks:
+                await self._persistence.save(services=obsolete_services, checks=obsolete_checks)
+            for service_id in new_services:
+                self._put_service(all_services[service_id], FROM_FILE)
+            for check in prepared:
+                self._put_check(check)
+            for check_id in gone_checks:
                 self._drop_check(check_id)
-            for service_id in plan.removed_services:
+            for service_id in gone_services:
                 self._drop_service(service_id)
-            return plan.changes
+
+    def _prepare_filed(self, check: CheckDefinition, filed_services: Container[str]) -> LocalCheck:
+        try:
+            if check.service_id not in filed_services:
+                self._validate_owner(check.service_id)
+            return prepare_check(check, FROM_FILE, self.config, self._check_types)
+        except (Rejected, DefinitionRefused) as problem:
+            raise ConfigError(str(problem), field=f"check {check.id}") from problem
+
+    # Services that stay critical
 
     async def _reap(self) -> None:
         """Remove services whose check has been critical for longer than the check allows."""
         while True:
-            await pause(self._clock, self.settings.reap_interval_ns / SECOND)
-            now = self._clock.monotonic()
+            await pause(self.clock, self.config.check_reap_interval_ns / SECOND)
+            now = self.clock.monotonic()
             for check in [each for each in self.checks.values() if self._is_overdue(each, now)]:
                 try:
                     removed = await self.remove_service(check.service_id)
@@ -354,51 +373,53 @@ class LocalState:
         after_ns = check.definition.deregister_critical_service_after_ns
         if not after_ns or not check.service_id or check.critical_since is None:
             return False
-        after_s = max(after_ns, self.settings.deregister_after_min_ns) / SECOND
+        after_s = max(after_ns, self.config.check_deregister_interval_min_ns) / SECOND
         return now - check.critical_since >= after_s
 
     # Changing the records
 
     def _put_service(self, definition: ServiceDefinition, source: str, client: str = "") -> None:
-        version = self._records.next_version()
-        service = LocalService(definition, definition, source, version, client=client)
-        self._records.put_service(service)
+        service = LocalService(definition, definition, source, client)
+        self.services[definition.id] = self.unsynced_services[definition.id] = service
+        self.removed_services.discard(definition.id)
         if source == FROM_FILE:
             # Files define all checks of a service. A registration over HTTP defines only the checks
             # in its body; the other checks keep the name and tags that they were registered with.
             for check in self.checks_of(definition.id):
                 check.service_name, check.service_tags = definition.name, definition.tags
-        self.sync_marks.put_service(service)
+        self._changed("service", definition.id)
 
-    def _put_check(self, prepared: PreparedCheck, source: str) -> None:
+    def override_tags(self, service: LocalService, tags: tuple[str, ...]) -> None:
+        """Use the tags of the catalog, for a service with EnableTagOverride."""
+        if service.definition.tags != tags:
+            service.definition = replace(service.definition, tags=tags)
+            for check in self.checks_of(service.definition.id):
+                check.service_tags = tags
+            self._changed("service", service.definition.id)
+
+    def _put_check(self, check: LocalCheck) -> None:
         """Add a check, and run it.
 
         Its first state is that of the check that it replaces, or the stored state of a TTL check
         after a restart, or the status in its definition.
         """
-        definition = prepared.definition
-        service = self.services.get(definition.service_id)
-        check = LocalCheck(
-            definition=definition,
-            type_name=prepared.type_name,
-            source=source,
-            runner=prepared.runner,
-            status=definition.status or CRITICAL,
-            output="",
-            service_name=service.definition.name if service else "",
-            service_tags=service.definition.tags if service else (),
-            version=self._records.next_version(),
-        )
-        before: LocalCheck | TtlState | None = self.checks.get(check.check_id)
-        if isinstance(before, LocalCheck):
+        check_id = check.check_id
+        if service := self.services.get(check.service_id):
+            check.service_name = service.definition.name
+            check.service_tags = service.definition.tags
+        status, output = check.definition.status or CRITICAL, ""
+        if before := self.checks.get(check_id):
+            status, output = before.status, before.output
             check.critical_since = before.critical_since
-        elif definition.ttl_ns:
-            before = self._stored_states.get(check.check_id)
-        state = before or check
-        check.set_state(state.status, state.output, self._clock.monotonic())
-        self._records.put_check(check)
+            self._unlist(before)
+        elif check.definition.ttl_ns and (stored := self._stored_states.get(check_id)):
+            status, output = stored.status, stored.output
+        check.set_state(status, output, self.clock.monotonic())
+        self.checks[check_id] = self.unsynced_checks[check_id] = check
+        self._checks_by_service.setdefault(check.service_id, {})[check_id] = check
+        self.removed_checks.pop(check_id, None)
         self._start_check(check)
-        self.sync_marks.put_check(check)
+        self._changed("checks", check.service_id)
 
     def _start_check(self, check: LocalCheck) -> None:
         """Run the check instead of an earlier one with the same id."""
@@ -412,9 +433,9 @@ class LocalState:
                     check_id=check.check_id,
                     node_name=self.node_name,
                     output_bytes_max=self._output_bytes_max(definition),
-                    local=self._records,
+                    local=self,
                     backend=self._backend,
-                    clock=self._clock,
+                    clock=self.clock,
                     http=self.http_clients,
                 )
             )
@@ -429,24 +450,37 @@ class LocalState:
 
         self._scheduler.start(
             check.check_id,
-            lambda: run_check(runner, definition, report, clock=self._clock, chance=self._chance),
+            lambda: run_check(runner, definition, report, clock=self.clock, chance=self.chance),
         )
 
     def _drop_service(self, service_id: str) -> None:
         """Remove a service and its checks."""
         for check in self.checks_of(service_id):
             self._drop_check(check.check_id)
-        self._records.drop_service(service_id)
-        self.sync_marks.drop_service(service_id)
+        del self.services[service_id]
+        self._checks_by_service.pop(service_id, None)
+        self.unsynced_services.pop(service_id, None)
+        self.removed_services.add(service_id)
+        self._changed("service", service_id)
 
     def _drop_check(self, check_id: str) -> None:
-        check = self._records.drop_check(check_id)
-        if check is None:
-            return
+        check = self.checks.pop(check_id)
+        self._unlist(check)
         self._scheduler.stop(check_id)
         if isinstance(check.runner, TtlRunner):
-            self._persistence.drop_state(check_id)
-        self.sync_marks.drop_check(check)
+            self._persistence.note_state(check_id, None)
+        self.unsynced_checks.pop(check_id, None)
+        self.removed_checks[check_id] = check.service_id
+        self._changed("checks", check.service_id)
+
+    def _unlist(self, check: LocalCheck) -> None:
+        del self._checks_by_service[check.service_id][check.check_id]
+        check.stop_output_timer()
+
+    def _changed(self, kind: str, service_id: str) -> None:
+        """Wake the waiters of this topic, and anti-entropy."""
+        self._topics.publish(frozenset({(kind, service_id)}))
+        self.sync_wanted.set()
 
     # States of checks
 
@@ -458,30 +492,49 @@ class LocalState:
         output = _capped(output, self._output_bytes_max(check.definition))
         check.runner.refresh(output)
         self._set_state(check, status, output)
-        expires = self._clock.wall() + check.definition.ttl_ns / SECOND
-        self._persistence.note_state(
-            TtlState(check_id=check_id, status=status, output=output, expires=expires)
-        )
+        expires = self.clock.wall() + check.definition.ttl_ns / SECOND
+        state = TtlState(check_id=check_id, status=status, output=output, expires=expires)
+        self._persistence.note_state(check_id, state)
 
     def _output_bytes_max(self, definition: CheckDefinition) -> int:
-        limit = self.settings.output_bytes_max
+        limit = self.config.check_output_max_size
         return min(definition.output_max_size or limit, limit)
 
     def _set_state(self, check: LocalCheck, status: str, output: str) -> None:
         """Set the state. A change of the output alone reaches the catalog only after a while."""
-        if self.settings.discard_output:
+        if self.config.discard_check_output:
             output = ""
         output_only = check.status == status
         if output_only and check.output == output:
             return
-        check.set_state(status, output, self._clock.monotonic())
-        check.version = self._records.next_version()
-        if output_only and check.in_sync and self.settings.update_interval_ns > 0:
-            self.sync_marks.defer(check, self.settings.update_interval_ns)
-        else:
-            check.output_due = None
-            self.sync_marks.mark_check(check)
-            self.sync_marks.changed(("checks", check.service_id))
+        check.set_state(status, output, self.clock.monotonic())
+        interval_s = self.config.check_update_interval_ns / SECOND
+        if not output_only or check.check_id in self.unsynced_checks or interval_s <= 0:
+            self.mark_unsynced(check)
+            self._changed("checks", check.service_id)
+        elif check.output_timer is None:
+            # The time is random: after an incident the checks of many agents change at once, and
+            # must not all write at once.
+            delay_s = interval_s * self.chance.uniform(0.5, 1.5)
+            check.output_timer = self.clock.call_later(delay_s, lambda: self.mark_unsynced(check))
+
+    def mark_unsynced(self, check: LocalCheck) -> None:
+        """Make the next sync write this check."""
+        check.stop_output_timer()
+        self.unsynced_checks[check.check_id] = check
+        self.sync_wanted.set()
+
+
+def _differences(records: _Records, defined: Mapping[str, object]) -> tuple[list[str], list[str]]:
+    """Return the ids that files define anew or differently, and those that they no longer do."""
+    had = {key: record.given for key, record in records.items() if record.source == FROM_FILE}
+    new = [key for key, definition in defined.items() if had.get(key) != definition]
+    return new, [key for key in had if key not in defined]
+
+
+def _stored_files(records: _Records, ids: Iterable[str]) -> dict[str, None]:
+    """Return which of these records were registered over HTTP, as files to remove."""
+    return {key: None for key in ids if key in records and records[key].source == FROM_API}
 
 
 def _log_maintenance(change: str, service_id: str) -> None:

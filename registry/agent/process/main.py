@@ -9,12 +9,12 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import uvloop
 
-from registry.agent.node import AgentNode, MakeFrontEnd
+from registry.agent.node import AgentNode, FrontEnds
 from registry.agent.process import logs
 from registry.agent.process.banner import start_banner
 from registry.agent.process.ending import (
@@ -27,38 +27,22 @@ from registry.agent.process.ending import (
 )
 from registry.agent.process.signals import SignalThread
 from registry.agent.process.startup import AgentStartup
-from registry.agent.watches.runner import Render
 from registry.background import SWITCH_INTERVAL_S
 from registry.errors import RegistryError, StorageError
-from registry.server.change_feed import RowView
 from registry.tasks import task_group
 
 logger = logging.getLogger("registry.agent")
 
 
-def run_agent(
-    startup: AgentStartup,
-    *,
-    make_faces: Sequence[MakeFrontEnd],
-    render_watch: Render,
-    show_record: RowView,
-) -> int:
+def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
     """Run an agent until a signal or a request stops it. Returns 0 after a clean exit.
 
     Raises `RegistryError` with one line if the agent cannot start or fails.
     """
-    flags, plugins, loaded = startup
+    loaded = startup.loaded
     tap = logs.LogTap()
     logs.configure(loaded.config, tap)
-    node = AgentNode(
-        loaded,
-        flags=flags,
-        plugins=plugins,
-        make_faces=make_faces,
-        render_watch=render_watch,
-        show_record=show_record,
-        tap=tap,
-    )
+    node = AgentNode(startup, front_ends, tap)
     print(start_banner(loaded.config, node.node_id), flush=True)
     for warning in loaded.warnings:
         logger.warning("%s", warning)

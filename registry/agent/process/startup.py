@@ -1,4 +1,6 @@
-"""The first step of an agent's start: reads arguments, files and plugins.
+"""The first step of an agent's start: reads arguments, files and plugins, and validates them.
+
+`registry validate` runs only this step.
 
 This module imports little, so that an agent soon knows its addresses and can open its HTTP port.
 The rest of the program is loaded after that.
@@ -6,12 +8,33 @@ The rest of the program is loaded after that.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
-from registry.agent.process.preparing import load_plugins, prepare
+from msgspec.structs import replace
+
+from registry.agent.local.persistence import has_stored_service
+from registry.agent.local.preparing import (
+    complete_check,
+    complete_service,
+    prepare_check,
+    service_checks,
+)
+from registry.agent.local.records import FROM_FILE
+from registry.agent.process.start_problems import start_problems
+from registry.agent.watches.plan import validate_watch
+from registry.agent.watches.runner import MESH_TYPES, make_handler
+from registry.config.files import read_paths
 from registry.config.flags import AgentFlags, parse_agent_flags
-from registry.config.loading import LoadedConfig
+from registry.config.loading import (
+    LoadedConfig,
+    file_formats,
+    load_flags,
+    plugin_selection,
+)
+from registry.config.mistakes import Mistakes
+from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 
 
@@ -32,3 +55,85 @@ def read_startup(arguments: Sequence[str]) -> AgentStartup:
     plugins = load_plugins(flags)
     loaded = prepare(flags, plugins)
     return AgentStartup(flags, plugins, loaded)
+
+
+def validate_paths(
+    paths: Sequence[str | Path], config_format: str | None = None, plugin_dirs: Sequence[str] = ()
+) -> LoadedConfig:
+    """Validate files and directories as one configuration. Raises `ConfigError` like the agent.
+
+    Files with only definitions belong to an agent that is configured elsewhere. They are validated
+    as if that agent has a data directory and allows scripts.
+    """
+    if not paths:
+        raise ConfigError("Must specify at least one config file or directory")
+    flags = AgentFlags(
+        values={},
+        paths=tuple(map(str, paths)),
+        config_format=config_format or "",
+        plugin_dirs=tuple(plugin_dirs),
+    )
+    plugins = load_plugins(flags)
+    try:
+        if _has_only_definitions(flags, plugins):
+            flags = replace(flags, dev=True, values={"enable_local_script_checks": True})
+        return prepare(flags, plugins)
+    finally:
+        plugins.close()
+
+
+def _has_only_definitions(flags: AgentFlags, plugins: Plugins) -> bool:
+    formats = file_formats(plugins)
+    read = [
+        source.decoded
+        for source in read_paths(flags.paths, flags.config_format, formats, Mistakes())
+    ]
+    has_definitions = any(any(each.definitions.values()) for each in read)
+    return has_definitions and not any(each.values or each.ignored for each in read)
+
+
+def load_plugins(flags: AgentFlags) -> Plugins:
+    """Load the plugins that the flags and the configuration files select."""
+    return Plugins.load([Path(path) for path in flags.plugin_dirs], plugin_selection(flags))
+
+
+def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
+    """Return the configuration, and apply the plugins' settings.
+
+    Raises `ConfigError`, or `ConfigErrors` for several, for everything that would keep this agent
+    from starting, as far as this can be checked without opening ports and stores.
+    """
+    loaded = load_flags(flags, plugins)
+    plugins.narrow(loaded.config.plugins)
+    plugins.configure(loaded.plugin_settings)
+    mistakes = start_problems(loaded.config)
+    with mistakes.collect():
+        plugins.storage_engine(loaded.config.engine_name)
+    for problem in _problems(loaded, plugins):
+        mistakes.add(problem)
+    mistakes.raise_any()
+    return loaded
+
+
+def _problems(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:
+    """Yield errors in checks and watches that need the plugins or other definitions to detect."""
+    config = loaded.config
+    services = {complete_service(service).id for service in loaded.services}
+    of_services = (check for service in loaded.services for check in service_checks(service))
+    for given in (*loaded.checks, *of_services):
+        check = complete_check(given, config)
+        owner = check.service_id
+        try:
+            if owner and owner not in services and not has_stored_service(config.data_dir, owner):
+                raise Rejected(f'ServiceID "{owner}" does not exist')
+            prepare_check(check, FROM_FILE, config, plugins.check_type)
+        except (Rejected, ConfigError) as problem:
+            yield ConfigError(str(problem), field=f"check {check.id}")
+    for watch in loaded.watches:
+        if watch.type in MESH_TYPES:
+            continue
+        try:
+            validate_watch(watch, config.datacenter)
+            make_handler(watch, plugins)
+        except ConfigError as problem:
+            yield problem

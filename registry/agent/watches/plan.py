@@ -164,17 +164,15 @@ class AgentServiceSource:
     def __init__(self, local: LocalState, service_id: str) -> None:
         self._local = local
         self._service_id = service_id
-        self._seen: tuple[int, Any] | None = None
+        self._seen: object = None
         self._count = 0
 
     async def next(self, index: int) -> tuple[int, Any]:
         while True:
             with self._local.waiting_for_service(self._service_id) as waiter:
                 service = self._local.services.get(self._service_id)
-                if service is not None:
-                    seen = (service.version, service.definition)
-                    if seen != self._seen or not index:
-                        self._seen = seen
-                        self._count += 1
-                        return self._count, service
+                if service is not None and (service.definition is not self._seen or not index):
+                    self._seen = service.definition
+                    self._count += 1
+                    return self._count, service
                 await waiter.event.wait()

@@ -62,17 +62,14 @@ def agent(call: Invocation) -> int:
 
 def _run(startup: AgentStartup, sockets: OpenSockets) -> int:
     """Import the rest of the program while clients already connect, and run the agent."""
+    from registry.agent.node import FrontEnds
     from registry.agent.process.main import run_agent
     from registry.http.server import HttpServer
     from registry.http.shapes.change_data import show_record
     from registry.http.shapes.watch_data import render_watch
 
-    return run_agent(
-        startup,
-        make_faces=(partial(HttpServer, sockets=sockets), DnsFace),
-        render_watch=render_watch,
-        show_record=show_record,
-    )
+    makers = (partial(HttpServer, sockets=sockets), DnsFace)
+    return run_agent(startup, FrontEnds(makers, render_watch, show_record))
 
 
 class DnsFace:

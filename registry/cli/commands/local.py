@@ -39,7 +39,7 @@ def validate(call: Invocation) -> int:
 
     Files that hold only services, checks and watches need no data_dir.
     """
-    from registry.agent.process.validate import validate_paths
+    from registry.agent.process.startup import validate_paths
 
     if not call.arguments:
         raise CommandError("Must specify at least one config file or directory")

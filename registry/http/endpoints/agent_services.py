@@ -17,9 +17,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.agent.checks.base import CRITICAL, PASSING, WARNING
+from registry.agent.local.maintenance import is_maintenance_id
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
-from registry.agent.services import is_maintenance_id
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import DefinitionRefused, service_warnings, validate_service

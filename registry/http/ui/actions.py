@@ -11,7 +11,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final, Literal, TypedDict
 
-from registry.agent.services import SERVERS_SERVICE_ID, maintenance_check, maintenance_id
+from registry.agent.local.maintenance import maintenance_check, maintenance_id
 from registry.errors import NotFound
 from registry.http import errors
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
@@ -35,7 +35,7 @@ from registry.state.catalog.orders import (
     OrdersOfNode,
     RegistrationSource,
 )
-from registry.values.catalog import CRITICAL, SERF_CHECK_ID, Check
+from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 
 routes = Routes()
 

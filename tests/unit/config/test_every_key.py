@@ -17,8 +17,8 @@ import pytest
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.gossip.joining import join_plans
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
-from registry.agent.local.settings import LocalSettings
-from registry.agent.node_facts import node_facts
+from registry.agent.http_clients import client_tls
+from registry.agent.local.anti_entropy import node_registration
 from registry.agent.server_or_client import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
@@ -106,6 +106,16 @@ SHOWN_BY = {
     "cluster/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
     "broken_pair": "cert_file key_file",
     "cluster/test_command_line.py::test_exec_on_many_nodes": "disable_remote_exec",
+    "unit/agent/local/test_anti_entropy.py::test_status_is_written_at_once_and_output_later": (
+        "check_update_interval"
+    ),
+    "unit/agent/local/test_check_states.py::test_output_can_be_discarded": "discard_check_output",
+    "unit/agent/local/test_check_states.py::test_the_agent_limits_all_outputs": (
+        "check_output_max_size"
+    ),
+    "unit/agent/local/test_preparing.py::test_scripts_need_permission": (
+        "enable_local_script_checks enable_script_checks"
+    ),
     "unit/agent/test_identity.py::test_a_configured_id_must_match_the_store": ("node_id"),
     "unit/config/test_key_effects.py::test_the_request_rate_of_a_client_agent_is_limited": (
         "limits.rpc_rate limits.rpc_max_burst"
@@ -185,9 +195,9 @@ def parts(loaded: LoadedConfig) -> dict[str, Any]:
         "definitions": (loaded.services, loaded.checks, loaded.watches),
         # Rules cannot be compared; they are made of values that are compared here anyway.
         "gossip": [replace(make(*arguments), rules=RULES) for make in (lan_settings, wan_settings)],
-        "services and checks": LocalSettings.from_config(config),
+        "certificates of checks": client_tls(config),
         "joining": join_plans(config),
-        "catalog": node_facts(config, "id"),
+        "catalog": node_registration(config, "id"),
         "autopilot": configured_autopilot(config),
         "consensus": raft_settings(config),
         "rpc": network_settings(config, "id"),

@@ -10,8 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from registry.agent.process.preparing import load_plugins, prepare
-from registry.agent.process.validate import validate_paths
+from registry.agent.process.startup import load_plugins, prepare, validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.flags import AgentFlags, parse_agent_flags

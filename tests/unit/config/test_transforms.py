@@ -86,7 +86,7 @@ async def test_over_http(plugins: Plugins) -> None:
     clock = ManualClock()
     local = make_local(clock)
     backend = InstantBackend()
-    make_sync(local, backend, clock)
+    make_sync(local, backend)
     facade = make_facade(local=local, plugins=plugins, backend=backend)
     async with (
         serving(facade) as server,

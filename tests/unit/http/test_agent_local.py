@@ -32,7 +32,7 @@ async def backend() -> InstantBackend:
 @pytest.fixture
 async def local(clock: ManualClock, backend: InstantBackend) -> LocalState:
     made = make_local(clock, backend=backend)
-    make_sync(made, backend, clock)
+    make_sync(made, backend)
     return made
 
 
@@ -233,9 +233,8 @@ async def test_bodies_must_be_objects(api: httpx.AsyncClient, path: str, body: s
 
 
 async def test_script_checks_are_rejected_unless_enabled(serve: Serve, clock: ManualClock) -> None:
-    from registry.agent.local.settings import LocalSettings
 
-    local = make_local(clock, settings=LocalSettings(scripts_from_files=True))
+    local = make_local(clock, enable_script_checks=False, enable_local_script_checks=True)
     plugins = Plugins()
     server = await serve(local=local, plugins=plugins)
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}/v1") as api:

@@ -215,7 +215,7 @@ class Recording(Parameters):
 async def handlers() -> Handlers:
     clock, backend = ManualClock(), InstantBackend()
     local = make_local(clock, backend=backend)
-    make_sync(local, backend, clock)
+    make_sync(local, backend)
     plugins = Plugins.load()
     facade = make_facade(local=local, plugins=plugins, backend=backend)
     router = core()

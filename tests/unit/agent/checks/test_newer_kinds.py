@@ -18,13 +18,14 @@ from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, f
 from registry.agent.checks.scheduler import Threshold, run_once
 from registry.agent.clock import LoopClock
 from registry.agent.http_clients import ClientTls, HttpClients
-from registry.agent.local.records import Records
 from registry.config.check_types import check_key
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import DefinitionOrigin, read_check
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
+from support.local_agent import make_local
+from support.manual_clock import ManualClock
 
 KINDS = {kind.key: kind for kind in builtin_check_types()}
 CLOSED = "127.0.0.1:9"
@@ -42,7 +43,9 @@ async def run(timeout_ns: int = 10 * SECOND, ca_file: str = "", **members: objec
     runner = KINDS[check_key(definition)].create(definition)
     clients = HttpClients(ClientTls(ca_file=ca_file))
     if isinstance(runner, NeedsContext):
-        runner.bind(CheckContext("c", "n1", 4096, Records(), None, LoopClock(), clients))
+        runner.bind(
+            CheckContext("c", "n1", 4096, make_local(ManualClock()), None, LoopClock(), clients)
+        )
     return await run_once(runner, "c", timeout_ns)
 
 

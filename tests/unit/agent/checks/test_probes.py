@@ -19,10 +19,11 @@ from registry.agent.checks.base import CheckContext
 from registry.agent.checks.scheduler import run_once
 from registry.agent.clock import LoopClock
 from registry.agent.http_clients import ClientTls, HttpClients
-from registry.agent.local.records import Records
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
+from support.local_agent import make_local
+from support.manual_clock import ManualClock
 
 CLOSED = "127.0.0.1:9"
 
@@ -96,7 +97,9 @@ async def target() -> AsyncIterator[Target]:
 def http_runner(clients: HttpClients, url: str, **fields: object) -> http.HttpRunner:
     definition = CheckDefinition(id="c", http=url, interval_ns=SECOND, **fields)  # type: ignore[arg-type]
     runner = http.create(definition)
-    runner.bind(CheckContext("c", "n1", 4096, Records(), None, LoopClock(), clients))
+    runner.bind(
+        CheckContext("c", "n1", 4096, make_local(ManualClock()), None, LoopClock(), clients)
+    )
     return runner
 
 

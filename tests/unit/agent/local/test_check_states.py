@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from registry.agent.local.settings import LocalSettings
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
+from registry.config.values import AgentConfig
 from registry.errors import Rejected
 from support.local_agent import SECOND, make_local, running, state_of, ttl
 from support.manual_clock import ManualClock
@@ -78,7 +78,7 @@ async def test_output_can_be_discarded(clock: ManualClock) -> None:
     local = make_local(clock)
     await local.add_check(ttl("a"))
     local.update_ttl("a", "passing", "words")
-    local.reconfigure(LocalSettings(discard_output=True))
+    local.reconfigure(AgentConfig(discard_check_output=True))
     assert state_of(local, "a") == ("passing", "")
     local.update_ttl("a", "warning", "words")
     assert state_of(local, "a") == ("warning", "")
@@ -92,3 +92,10 @@ async def test_results_of_a_replaced_check_are_dropped(
     await local.add_check(script("c", notes="new"))
     assert local.checks["c"] is not old
     assert state_of(local, "c")[0] == "warning"
+
+
+async def test_the_agent_limits_all_outputs(clock: ManualClock) -> None:
+    local = make_local(clock, check_output_max_size=2)
+    await local.add_check(ttl("a", output_max_size=3))
+    local.update_ttl("a", "passing", "abcdef")
+    assert state_of(local, "a")[1] == "ab ... (captured 2 of 6 bytes)"

@@ -13,7 +13,8 @@ from support.local_agent import service, state_of, ttl
 async def test_a_service_is_completed(local: LocalState) -> None:
     await local.add_service(service("web"))
     found = local.services["web"]
-    assert (found.definition.id, found.source, found.in_sync) == ("web", "api", False)
+    assert (found.definition.id, found.source) == ("web", "api")
+    assert list(local.unsynced_services) == ["web"]
 
 
 @pytest.mark.parametrize(

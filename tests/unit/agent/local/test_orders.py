@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 
-from registry.agent.anti_entropy import HINT_INTERVAL_S, AntiEntropy
-from registry.agent.local.records import FROM_FILE
+from registry.agent.local.anti_entropy import HINT_INTERVAL_S, AntiEntropy
+from registry.agent.local.maintenance import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
+from registry.agent.local.orders import Orders
 from registry.agent.local.state import LocalState
-from registry.agent.operator_orders import Orders
-from registry.agent.services import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
 from registry.errors import RemoteProtocolError, ServerTooOld, StorageError
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.orders import (
@@ -75,8 +74,8 @@ def local(clock: ManualClock, servers: Servers) -> LocalState:
 @pytest.fixture
 def sync(local: LocalState, servers: Servers, clock: ManualClock) -> AntiEntropy:
     files = {"filed": "/etc/web.json"}
-    orders = Orders(local, servers, node="n1", datacenter="dc1", files=lambda: files)
-    return make_sync(local, servers, clock, orders=orders)
+    orders = Orders(local, servers, files=lambda: files)
+    return make_sync(local, servers, orders=orders)
 
 
 async def test_a_service_removed_by_an_order_stays_removed(
@@ -140,7 +139,7 @@ async def test_an_unknown_order_is_removed(
 async def test_the_sources_of_services_are_stored(
     local: LocalState, sync: AntiEntropy, servers: Servers
 ) -> None:
-    await local.add_service(service("filed"), source=FROM_FILE)
+    await local.start([service("filed")])
     await local.add_service(service("near"))
     await local.add_service(service("far"), client="10.0.0.9")
     await sync.sync_full()

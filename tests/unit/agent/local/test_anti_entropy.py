@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from registry.agent.anti_entropy import AntiEntropy, NodeFacts, scale_factor
-from registry.agent.local.settings import LocalSettings
+from registry.agent.local.anti_entropy import AFTER_EDIT_S, AntiEntropy, scale_factor
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import NoLeader, RegistryError, Rejected
@@ -18,7 +18,7 @@ from registry.state.catalog.queries import NodeServices
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Node, Service, ServiceAddress, Weights
 from support.local_agent import (
-    FACTS,
+    NODE,
     SECOND,
     make_local,
     make_sync,
@@ -90,7 +90,7 @@ def local(clock: ManualClock, catalog: Catalog) -> LocalState:
 
 @pytest.fixture
 def sync(local: LocalState, catalog: Catalog, clock: ManualClock) -> AntiEntropy:
-    return make_sync(local, catalog, clock)
+    return make_sync(local, catalog)
 
 
 async def test_all_fields_of_a_service_reach_the_catalog(
@@ -122,7 +122,7 @@ async def test_all_fields_of_a_service_reach_the_catalog(
         "warning", "n", "ttl", "web",
     )  # fmt: skip
     assert check.create_index == found.create_index  # one write for a service with its checks
-    assert (await catalog.node()).meta == FACTS.meta
+    assert (await catalog.node()).meta == NODE.node_meta
 
 
 async def test_missing_tags_are_none_in_the_catalog(
@@ -184,8 +184,8 @@ async def test_a_service_registered_again_before_its_removal_was_synced(
 async def test_status_is_written_at_once_and_output_later(
     clock: ManualClock, catalog: Catalog
 ) -> None:
-    local = make_local(clock, settings=LocalSettings(update_interval_ns=60 * SECOND))
-    sync = make_sync(local, catalog, clock)
+    local = make_local(clock, check_update_interval_ns=60 * SECOND)
+    sync = make_sync(local, catalog)
     await local.add_check(ttl("c", 10_000))
     async with running(local, sync):
         await clock.advance(1)
@@ -208,8 +208,8 @@ async def test_status_is_written_at_once_and_output_later(
 async def test_output_is_written_at_once_without_an_update_interval(
     clock: ManualClock, catalog: Catalog
 ) -> None:
-    local = make_local(clock, settings=LocalSettings(update_interval_ns=0))
-    make_sync(local, catalog, clock)
+    local = make_local(clock, check_update_interval_ns=0)
+    make_sync(local, catalog)
     await local.add_check(ttl("c"))
     for output in ("one", "two"):
         local.update_ttl("c", "passing", output)
@@ -259,7 +259,7 @@ async def test_a_full_sync_reverts_changes_by_other_clients(
         "d": "critical",
     }
     node = await catalog.node()
-    assert (node.address, node.id, node.meta) == (FACTS.address, FACTS.id, FACTS.meta)
+    assert (node.address, node.id, node.meta) == (NODE.address, NODE.id, NODE.node_meta)
     catalog.taken()
     await sync.sync_full()
     assert catalog.taken() == []
@@ -408,16 +408,16 @@ async def test_a_change_during_a_write_is_written_next(
     await sync.sync_changes()
     await sync.sync_changes()
     assert (await catalog.checks())["c"].output == "meanwhile"
-    assert local.checks["c"].in_sync
+    assert not local.unsynced_checks
 
 
 async def test_changed_node_facts_are_written(
     local: LocalState, sync: AntiEntropy, catalog: Catalog
 ) -> None:
     await sync.sync_full()
-    sync.set_facts(NodeFacts("n1", FACTS.id, FACTS.address, "dc1", {}, {"rack": "r2"}))
+    sync.reconfigure(replace(local.config, node_meta={"rack": "r2"}))
     await sync.sync_changes()
-    assert (await catalog.node()).meta == {"rack": "r2"}
+    assert (await catalog.node()).meta == {"consul-network-segment": "", "rack": "r2"}
 
 
 @pytest.mark.parametrize(
@@ -469,3 +469,39 @@ async def test_an_alias_without_a_leader_is_critical(
         await clock.advance(1)
         assert state_of(local, "al") == ("passing", "No checks found.")
     assert issubclass(NoLeader, RegistryError)
+
+
+@pytest.mark.parametrize(("override", "tags"), [(False, ("new",)), (True, ("old",))])
+async def test_an_edit_is_written_at_once_and_a_full_sync_follows(
+    local: LocalState,
+    sync: AntiEntropy,
+    catalog: Catalog,
+    clock: ManualClock,
+    override: bool,
+    tags: tuple[str],
+) -> None:
+    web = service("web", tags=("old",), enable_tag_override=override)
+    await local.start([web, service("db")])
+    async with running(local, sync):
+        await clock.settle()
+        await catalog.write(Deregister(node="n1", service_id="db"))
+        await local.apply_definitions([replace(web, tags=("new",), port=1), service("db")], [])
+        sync.files_edited()
+        await clock.settle()
+        found = await catalog.services()
+        assert (found["web"].tags, found["web"].port) == (tags, 1)
+        assert ("db" in found) == override, "the catalog is read first only for its tags"
+        await clock.advance(AFTER_EDIT_S)
+        assert "db" in await catalog.services()
+
+
+async def test_the_deferred_output_of_a_removed_check_is_not_written(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog, clock: ManualClock
+) -> None:
+    await local.add_check(ttl("c"))
+    await local.flush()
+    local.update_ttl("c", "critical", "later")
+    await local.remove_check("c")
+    await clock.advance(600)
+    await local.flush()
+    assert await catalog.checks() == {}

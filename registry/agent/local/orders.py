@@ -46,18 +46,12 @@ class Orders:
     """
 
     def __init__(
-        self,
-        local: LocalState,
-        backend: Backend,
-        *,
-        node: str,
-        datacenter: str,
-        files: Callable[[], Mapping[str, str]],
+        self, local: LocalState, backend: Backend, files: Callable[[], Mapping[str, str]]
     ) -> None:
         self._local = local
         self._backend = backend
-        self._node = node
-        self._options = ReadOptions(datacenter=datacenter)
+        self._node = local.node_name
+        self._options = ReadOptions(datacenter=local.config.datacenter)
         self._files = files
         self._stored_sources: dict[str, RegistrationSource] | None = None
 

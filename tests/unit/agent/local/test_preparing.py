@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.agent.local.settings import LocalSettings
 from registry.agent.local.state import LocalState
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError
 from registry.hooks import CheckResult, CheckType
-from support.local_agent import SECOND, make_local, running, service, state_of
+from support.local_agent import KINDS, SECOND, running, service, state_of
 from support.manual_clock import ManualClock
 
 
@@ -26,25 +27,27 @@ def script(check_id: str, **fields: Any) -> CheckDefinition:
 @pytest.mark.parametrize(
     ("settings", "source", "text"),
     [
-        (LocalSettings(), "file", "Scripts are disabled on this agent; to enable, configure"),
-        (LocalSettings(), "api", "Scripts are disabled on this agent from remote calls"),
-        (LocalSettings(scripts_from_files=True), "api", "from remote calls; to enable"),
-        (LocalSettings(scripts_from_files=True), "file", ""),
-        (LocalSettings(scripts_from_api=True, scripts_from_files=True), "api", ""),
+        (AgentConfig(), "file", "Scripts are disabled on this agent; to enable, configure"),
+        (AgentConfig(), "api", "Scripts are disabled on this agent from remote calls"),
+        (AgentConfig(enable_local_script_checks=True), "api", "from remote calls; to enable"),
+        (AgentConfig(enable_local_script_checks=True), "file", ""),
+        (AgentConfig(enable_script_checks=True, enable_local_script_checks=True), "api", ""),
     ],
 )
 async def test_scripts_need_permission(
-    clock: ManualClock, settings: LocalSettings, source: str, text: str
+    clock: ManualClock, settings: AgentConfig, source: str, text: str
 ) -> None:
-    local = make_local(clock, settings=settings)
+    local = LocalState(settings, KINDS.get, clock=clock)
+    check, web, is_api = script("c"), service("web", script("c")), source == "api"
+    refusal = DefinitionRefused if is_api else ConfigError
     if not text:
-        await local.add_check(script("c"), source=source)
+        await (local.add_check(check) if is_api else local.start([], [check]))
         assert local.checks["c"].type_name == "script"
         return
-    with pytest.raises(DefinitionRefused, match=text):
-        await local.add_check(script("c"), source=source)
-    with pytest.raises(DefinitionRefused, match=text):
-        await local.add_service(service("web", script("c")), source=source)
+    with pytest.raises(refusal, match=text):
+        await (local.add_check(check) if is_api else local.start([], [check]))
+    with pytest.raises(refusal, match=text):
+        await (local.add_service(web) if is_api else local.start([web]))
     assert (dict(local.services), dict(local.checks)) == ({}, {})
 
 
@@ -59,7 +62,7 @@ async def test_check_types_come_from_the_hook(clock: ManualClock) -> None:
         return Runner()
 
     kinds = {"mine": CheckType(key="mine", type_name="my-type", create=create)}
-    local = LocalState(node_name="n1", check_types=kinds.get, clock=clock)
+    local = LocalState(AgentConfig(), kinds.get, clock=clock)
     check = CheckDefinition(id="c", name="c", plugin_type="mine", interval_ns=SECOND)
     await local.add_check(check)
     async with running(local):

@@ -5,6 +5,8 @@ that are marked as unsynced. A *full* sync runs at intervals: it reads this node
 catalog, marks those that differ, and writes them. It repairs what other writers changed. Both run
 under one lock, so that a comparison never sees half of our own write.
 
+A record that changes while it is written keeps its mark, so that no change is lost.
+
 For a service with EnableTagOverride the tags in the catalog win. Records that only the catalog has
 are removed, except the gossip check and the servers' own service, which the leader maintains.
 """
@@ -14,56 +16,42 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.catalog_forms import catalog_check, catalog_service, same_check, same_service
-from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.facade import Backend
+from registry.agent.local.orders import Orders
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
-from registry.agent.operator_orders import Orders
-from registry.agent.services import SERF_CHECK_ID, SERVERS_SERVICE_ID
+from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Rejected
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
-from registry.state.catalog.queries import NodeServices, NodeServicesResult
-from registry.values.catalog import Check, Node, Service
+from registry.state.catalog.queries import NodeServices
+from registry.values.catalog import SERF_CHECK_ID, SERVERS_SERVICE_ID, Check, Node, Service, Weights
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
 CatalogWrite = Callable[[], Awaitable[None]]
 
-INTERVAL_S = 60.0
 #: Pause after a failed sync, doubled with each further failure. It starts short because the usual
 #: failure is an election, which is over in a second. It ends long because a thousand agents must
 #: not add load to an outage.
 RETRY_S, RETRY_S_MAX = 0.25, 15.0
 #: Shortest time between two full syncs if a hint requested the second one.
 HINT_INTERVAL_S = 1.0
+#: Time from an edit of the files to the next full sync; further edits in this time share it.
+AFTER_EDIT_S = 1.0
 #: The interval grows in pools with more nodes than this.
 UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
-
-
-@dataclass(frozen=True, slots=True)
-class NodeFacts:
-    """The record of this node that the catalog should have."""
-
-    name: str
-    id: str
-    address: str
-    datacenter: str
-    tagged_addresses: Mapping[str, str] = field(default_factory=dict)
-    meta: Mapping[str, str] = field(default_factory=dict)
 
 
 def scale_factor(nodes: int) -> int:
@@ -82,8 +70,6 @@ class AntiEntropy:
     Args:
         local: services and checks of this node; it wakes this object after each change.
         backend: reads and writes the catalog.
-        facts: this node's own record; `set_facts` replaces it when a reload changes the metadata.
-        interval_s: seconds between full syncs, before scaling.
         cluster_size: returns the current number of nodes in the pool.
         orders: requests that operators made for this agent on other agents.
 
@@ -94,41 +80,29 @@ class AntiEntropy:
         self,
         local: LocalState,
         backend: Backend,
-        facts: NodeFacts,
-        *,
-        interval_s: float = INTERVAL_S,
+        node_id: str,
         cluster_size: Callable[[], int] = lambda: 1,
         orders: Orders | None = None,
-        clock: Clock | None = None,
-        chance: random.Random | None = None,
     ) -> None:
         self._local = local
-        self._marks = local.sync_marks
         self._backend = backend
-        self._facts = facts
-        self._interval_s = interval_s
+        self._node = node_registration(local.config, node_id)
         self._cluster_size = cluster_size
         self._orders = orders
-        self._full_began = -math.inf
-        self._clock = clock or LoopClock()
-        self._chance = chance or random.Random()
-        self._wakeup = Wakeup(self._clock)
+        self._clock, self._chance, self._wakeup = local.clock, local.chance, local.sync_wanted
         self._syncing = asyncio.Lock()
         self._node_in_sync = False
+        self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._failures = 0
-        self._marks.attach(self)
+        local.flush = self.flush
 
     # Requesting a sync
 
-    def wake(self) -> None:
-        self._wakeup.set()
-
     def trigger_full(self) -> None:
         """Run a full sync now, for example because a server was found."""
-        self._full_due = self._clock.monotonic()
         self._failures = 0
-        self._wakeup.set()
+        self._sync_fully_by(self._clock.monotonic())
 
     def trigger_full_soon(self) -> None:
         """Run a full sync soon, because gossip announced an order for this node.
@@ -136,15 +110,26 @@ class AntiEntropy:
         Any member can send this hint as often as it likes, so a full sync starts at the earliest
         `HINT_INTERVAL_S` after the one before.
         """
-        due = max(self._clock.monotonic(), self._full_began + HINT_INTERVAL_S)
+        self._sync_fully_by(self._full_began + HINT_INTERVAL_S)
+
+    def files_edited(self) -> None:
+        """Write the changed definitions now. A full sync follows and stores their sources."""
+        # Tags in the catalog may win over a definition, and only a full sync reads them.
+        unsynced = self._local.unsynced_services.values()
+        reads_first = any(each.definition.enable_tag_override for each in unsynced)
+        self._failures = 0
+        self._sync_fully_by(self._clock.monotonic() + (0 if reads_first else AFTER_EDIT_S))
+
+    def _sync_fully_by(self, due: float) -> None:
         self._full_due = min(self._full_due, due)
         self._wakeup.set()
 
-    def set_facts(self, facts: NodeFacts) -> None:
-        if facts != self._facts:
-            self._facts = facts
-            self._node_in_sync = False
-            self._wakeup.set()
+    def reconfigure(self, config: AgentConfig) -> None:
+        """Apply reloaded settings, which may change the metadata of the node."""
+        node = node_registration(config, self._node.id)
+        if node != self._node:
+            self._node, self._node_in_sync = node, False
+        self.trigger_full()
 
     # Running
 
@@ -159,12 +144,13 @@ class AntiEntropy:
                 logger.warning("failed to sync, will try again: error=%s", problem)
                 await self._back_off()
                 continue
-            await self._wakeup.wait(self._until_next())
+            await self._wakeup.wait(max(0.0, self._full_due - self._clock.monotonic()))
 
     async def _sync_due(self) -> None:
         now = self._clock.monotonic()
         if now >= self._full_due:
-            interval = self._interval_s * scale_factor(self._cluster_size())
+            interval = self._local.config.ae_interval_ns / SECOND
+            interval *= scale_factor(self._cluster_size())
             # Set before the sync, so that a request that arrives during it is not lost.
             self._full_began, self._full_due = now, now + interval * self._chance.uniform(1.0, 2.0)
             try:
@@ -173,13 +159,7 @@ class AntiEntropy:
                 self._full_due = now
                 raise
         else:
-            self._marks.release_due()
             await self.sync_changes()
-
-    def _until_next(self) -> float:
-        due = self._marks.next_due()
-        next_due = self._full_due if due is None else min(due, self._full_due)
-        return max(0.0, next_due - self._clock.monotonic())
 
     async def _back_off(self) -> None:
         """Wait before the next attempt. `trigger_full` ends the wait, other changes do not."""
@@ -189,6 +169,13 @@ class AntiEntropy:
             await self._wakeup.wait(left)
 
     # Syncing
+
+    async def flush(self) -> None:
+        """Write changes now. A failure is only logged: they are durable here, and `run` retries."""
+        try:
+            await self.sync_changes()
+        except RegistryError as problem:
+            logger.error("failed to sync changes: error=%s", problem)
 
     async def sync_changes(self) -> None:
         """Write all marked records. Raises the first `RegistryError` after trying the others.
@@ -200,8 +187,7 @@ class AntiEntropy:
             try:
                 await self._write_marked()
             except RegistryError:
-                self._full_due = self._clock.monotonic()
-                self._wakeup.set()
+                self._sync_fully_by(self._clock.monotonic())
                 raise
 
     async def sync_full(self) -> None:
@@ -215,41 +201,34 @@ class AntiEntropy:
                 await self._orders.store_sources()
 
     async def _compare(self) -> None:
-        options = ReadOptions(datacenter=self._facts.datacenter)
-        known = (await self._backend.read(NodeServices(node=self._facts.name), options)).value
-        checks = (await self._backend.read(NodeChecks(node=self._facts.name), options)).value
+        options = ReadOptions(datacenter=self._node.datacenter)
+        known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
+        checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
         # No `await` from here to the end, so local changes cannot interleave.
-        self._node_in_sync = known is not None and self._is_same_node(known)
+        self._node_in_sync = known is not None and _same_node(self._node, known.node)
         self._compare_services({} if known is None else {each.id: each for each in known.services})
         self._compare_checks({check.check_id: check for check in checks})
-
-    def _is_same_node(self, known: NodeServicesResult) -> bool:
-        node: Node = known.node
-        return (node.id, node.address) == (self._facts.id, self._facts.address) and (
-            node.tagged_addresses or {},
-            node.meta or {},
-        ) == (self._facts.tagged_addresses, self._facts.meta)
 
     def _compare_services(self, remote: Mapping[str, Service]) -> None:
         for service_id, service in self._local.services.items():
             there = remote.get(service_id)
             if there is not None and service.definition.enable_tag_override:
-                self._marks.take_tags(service_id, there.tags or ())
-            if there is None or not same_service(catalog_service(service), there):
-                self._marks.service_differs(service_id)
+                self._local.override_tags(service, there.tags or ())
+            if there is None or _plain(_catalog_service(service)) != _plain(there):
+                self._local.unsynced_services[service_id] = service
         for service_id in remote.keys() - self._local.services.keys():
             if service_id != SERVERS_SERVICE_ID:
-                self._marks.removed_services.add(service_id)
+                self._local.removed_services.add(service_id)
 
     def _compare_checks(self, remote: Mapping[str, Check]) -> None:
         for check_id, check in self._local.checks.items():
             there = remote.get(check_id)
-            if there is None or not same_check(check, there):
-                self._marks.check_differs(check_id)
+            if there is None or not _same_check(check, there):
+                self._local.mark_unsynced(check)
         for check_id in remote.keys() - self._local.checks.keys():
             there = remote[check_id]
             if check_id != SERF_CHECK_ID and there.service_id != SERVERS_SERVICE_ID:
-                self._marks.removed_checks[check_id] = there.service_id
+                self._local.removed_checks[check_id] = there.service_id
 
     async def _write_marked(self) -> None:
         await self._write_all(self._removals())
@@ -260,10 +239,10 @@ class AntiEntropy:
 
     def _removals(self) -> list[CatalogWrite]:
         """Return removals, services first: removing a service in the catalog removes its checks."""
-        services = set(self._marks.removed_services)
+        services = set(self._local.removed_services)
         alone = [
             check_id
-            for check_id, service_id in self._marks.removed_checks.items()
+            for check_id, service_id in self._local.removed_checks.items()
             if service_id not in services
         ]
         return [
@@ -272,78 +251,55 @@ class AntiEntropy:
         ]
 
     async def _remove_service(self, service_id: str) -> None:
-        await self._write(Deregister(node=self._facts.name, service_id=service_id))
-        if service_id in self._local.services:
+        await self._write(Deregister(node=self._node.node, service_id=service_id))
+        if service := self._local.services.get(service_id):
             # The service was registered again while it was being removed.
-            self._marks.service_differs(service_id)
+            self._local.unsynced_services[service_id] = service
             for check in self._local.checks_of(service_id):
-                self._marks.check_differs(check.check_id)
-        self._marks.removed_services.discard(service_id)
-        for check_id, owner in list(self._marks.removed_checks.items()):
+                self._local.mark_unsynced(check)
+        self._local.removed_services.discard(service_id)
+        for check_id, owner in list(self._local.removed_checks.items()):
             if owner == service_id:
-                del self._marks.removed_checks[check_id]
+                del self._local.removed_checks[check_id]
         logger.info("Deregistered service: service=%s", service_id)
 
     async def _remove_check(self, check_id: str) -> None:
-        await self._write(Deregister(node=self._facts.name, check_id=check_id))
-        if check_id in self._local.checks:
-            self._marks.check_differs(check_id)
-        self._marks.removed_checks.pop(check_id, None)
+        await self._write(Deregister(node=self._node.node, check_id=check_id))
+        if check := self._local.checks.get(check_id):
+            self._local.mark_unsynced(check)
+        self._local.removed_checks.pop(check_id, None)
         logger.info("Deregistered check: check=%s", check_id)
 
     async def _register_node(self) -> None:
-        facts = self._facts
-        await self._write(self._register())
-        self._node_in_sync = facts == self._facts
+        node = self._node
+        await self._write(node)
+        self._node_in_sync = node == self._node
         logger.info("Synced node info")
 
     def _registrations(self) -> list[CatalogWrite]:
-        marked: dict[str, list[LocalCheck]] = {}
-        for check in self._marks.unsynced_checks():
+        services = self._local.unsynced_services
+        marked: dict[str, list[LocalCheck]] = {service_id: [] for service_id in services}
+        for check in self._local.unsynced_checks.values():
             marked.setdefault(check.service_id, []).append(check)
-        writes: list[CatalogWrite] = [
-            partial(self._register_together, None, [check]) for check in marked.pop("", ())
+        return [
+            *(partial(self._register, None, [check]) for check in marked.pop("", ())),
+            *(partial(self._register, services.get(key), checks) for key, checks in marked.items()),
         ]
-        services = {service.definition.id: service for service in self._marks.unsynced_services()}
-        services |= {service_id: self._local.services[service_id] for service_id in marked}
-        for service_id, service in services.items():
-            writes.append(partial(self._register_together, service, marked.get(service_id, [])))
-        return writes
 
-    async def _register_together(
-        self, service: LocalService | None, checks: list[LocalCheck]
-    ) -> None:
+    async def _register(self, service: LocalService | None, checks: list[LocalCheck]) -> None:
         """Register a service and its checks in one write, so that readers never see only a part."""
-        writes_service = service is not None and not service.in_sync
-        version = service.version if service is not None else 0
-        versions = [(check.check_id, check.version) for check in checks]
-        await self._write(
-            replace(
-                self._register(),
-                service=catalog_service(service)
-                if service is not None and writes_service
-                else None,
-                checks=tuple(catalog_check(check, self._facts.name) for check in checks),
-                skip_node_update=True,
-            )
-        )
-        if service is not None and writes_service:
-            self._marks.service_synced(service.definition.id, version)
-            logger.info("Synced service: service=%s", service.definition.id)
-        for check_id, check_version in versions:
-            self._marks.check_synced(check_id, check_version)
-            logger.info("Synced check: check=%s", check_id)
-
-    def _register(self) -> Register:
-        facts = self._facts
-        return Register(
-            node=facts.name,
-            id=facts.id,
-            address=facts.address,
-            datacenter=facts.datacenter,
-            tagged_addresses=dict(facts.tagged_addresses),
-            node_meta=dict(facts.meta),
-        )
+        record = _catalog_service(service) if service else None
+        sent = tuple(_catalog_check(check, self._node.node) for check in checks)
+        await self._write(replace(self._node, service=record, checks=sent, skip_node_update=True))
+        if record is not None:
+            if self._local.unsynced_services.get(record.id) is service:
+                del self._local.unsynced_services[record.id]
+            logger.info("Synced service: service=%s", record.id)
+        for check, written in zip(checks, sent, strict=True):
+            is_current = self._local.unsynced_checks.get(check.check_id) is check
+            if is_current and _same_check(check, written):
+                del self._local.unsynced_checks[check.check_id]
+            logger.info("Synced check: check=%s", check.check_id)
 
     async def _write(self, command: Command) -> None:
         result: Any = await self._backend.write(command)
@@ -370,3 +326,88 @@ class AntiEntropy:
                 group.create_task(guarded(write))
         if problems:
             raise problems[0]
+
+
+# The records as the catalog has them
+
+
+def node_registration(config: AgentConfig, node_id: str) -> Register:
+    """Return the command that writes the record of this node."""
+    return Register(
+        node=config.node_name,
+        id=node_id,
+        address=config.advertise_addr,
+        datacenter=config.datacenter,
+        tagged_addresses=dict(sorted(config.tagged_addresses.items())),
+        node_meta={"consul-network-segment": "", **config.node_meta},  # every Consul node has it
+    )
+
+
+def _same_node(ours: Register, theirs: Node) -> bool:
+    known = theirs.id, theirs.address, theirs.tagged_addresses or {}, theirs.meta
+    return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta)
+
+
+def _catalog_service(service: LocalService) -> Service:
+    given = service.definition
+    return Service(
+        id=given.id,
+        name=given.name,
+        kind=given.kind,
+        tags=given.tags or None,
+        address=given.address,
+        tagged_addresses=given.tagged_addresses or None,
+        meta=given.meta or None,
+        port=given.port,
+        ports=given.ports or None,
+        weights=given.weights or Weights(),
+        enable_tag_override=given.enable_tag_override,
+        proxy=given.proxy,
+        connect=given.connect,
+    )
+
+
+def _catalog_check(check: LocalCheck, node: str) -> Check:
+    return Check(
+        check_id=check.check_id,
+        name=check.name,
+        node=node,
+        status=check.status,
+        notes=check.definition.notes,
+        output=check.output,
+        service_id=check.service_id,
+        service_name=check.service_name,
+        service_tags=check.service_tags or None,
+        type=check.type_name,
+    )
+
+
+def _plain(service: Service) -> Service:
+    """Return it for a comparison: without what the catalog adds, and empty values as missing."""
+    return replace(
+        service,
+        node="",
+        tags=service.tags or None,
+        ports=service.ports or None,
+        tagged_addresses=service.tagged_addresses or None,
+        meta=service.meta or None,
+        proxy=service.proxy or None,
+        connect=service.connect or None,
+        create_index=0,
+        modify_index=0,
+    )
+
+
+def _same_check(ours: LocalCheck, theirs: Check) -> bool:
+    """Compare without the name and tags of the service, which the catalog adds itself.
+
+    If a changed output is still held back, the output is not compared either.
+    """
+    output = theirs.output if ours.output_timer is not None else ours.output
+    return (
+        ours.check_id, ours.name, ours.status, ours.definition.notes,
+        output, ours.service_id, ours.type_name,
+    ) == (
+        theirs.check_id, theirs.name, theirs.status, theirs.notes,
+        theirs.output, theirs.service_id, theirs.type,
+    )  # fmt: skip

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.local.settings import LocalSettings
+from registry.agent.local.persistence import Persistence, StoredService, _write_files, file_name
 from registry.agent.local.state import LocalState
-from registry.agent.persistence import Changes, Persistence, StoredService, file_name
 from registry.config.definitions import CheckDefinition
 from registry.errors import StorageError
 from support.local_agent import make_local, running, service, state_of, ttl
@@ -160,7 +159,7 @@ async def test_a_check_that_may_no_longer_run_is_kept_on_disk(
     await first.add_check(
         CheckDefinition(id="s", name="s", args=("true",), interval_ns=1_000_000_000)
     )
-    second = await restarted(clock, tmp_path, settings=LocalSettings())
+    second = await restarted(clock, tmp_path, enable_script_checks=False)
     assert not second.checks
     assert "Scripts are disabled" in caplog.text
     third = await restarted(clock, tmp_path)
@@ -188,14 +187,12 @@ async def test_many_states_cause_few_writes(
     tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     written: list[int] = []
-    plain = Persistence._write_states
-    monkeypatch.setattr(
-        Persistence,
-        "_write_states",
-        lambda self, states: (written.append(len(states)), plain(self, states))[1],
-    )
     local = await restarted(clock, tmp_path)
     await local.add_check(ttl("a"))
+    monkeypatch.setattr(
+        "registry.agent.local.persistence._write_files",
+        lambda path, states: (written.append(len(states)), _write_files(path, states))[1],
+    )
     async with running(local):
         for number in range(500):
             local.update_ttl("a", "passing", str(number))
@@ -222,7 +219,7 @@ async def test_files_are_replaced_atomically(tmp_path: Path) -> None:
     persistence = Persistence(tmp_path)
     for port in (1, 2):
         stored = StoredService(service=service("web", id="web", port=port))
-        await persistence.apply(Changes(save_services=(stored,)))
-    assert [each.service.port for each in (await persistence.load()).services] == [2]
+        await persistence.save(services={"web": stored})
+    assert [each.service.port for each in (await persistence.load())[0]] == [2]
     assert files(tmp_path)["services"] == 1
     await persistence.aclose()

@@ -14,13 +14,11 @@ the order of the calls. Callers wait only if they need the file to be durable.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hashlib
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
@@ -60,23 +58,9 @@ class TtlState(msgspec.Struct, frozen=True, kw_only=True):
     expires: float
 
 
-@dataclass(slots=True)
-class Stored:
-    """The readable content of the data directory."""
-
-    services: list[StoredService] = field(default_factory=list)
-    checks: list[StoredCheck] = field(default_factory=list)
-    states: dict[str, TtlState] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class Changes:
-    """Files to write and to remove in one step."""
-
-    save_services: tuple[StoredService, ...] = ()
-    save_checks: tuple[StoredCheck, ...] = ()
-    drop_services: tuple[str, ...] = ()
-    drop_checks: tuple[str, ...] = ()
+#: Files to change, by id: the new content, or None to remove the file.
+FileChanges = Mapping[str, msgspec.Struct | None]
+_NONE: FileChanges = {}
 
 
 def file_name(name: str) -> str:
@@ -106,27 +90,34 @@ class Persistence:
         self._pending_states: dict[str, TtlState | None] = {}
         self._pending = asyncio.Event()
 
-    async def load(self) -> Stored:
+    async def load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
         """Return everything that can be read. Unreadable files are logged and kept."""
-        return await self._in_thread(self._load) if self._is_stored else Stored()
+        if not self._is_stored:
+            return [], [], []
+        return await self._in_thread(
+            lambda: (
+                _read_files(self._services, StoredService),
+                _read_files(self._checks, StoredCheck),
+                _read_files(self._states, TtlState),
+            )
+        )
 
-    async def apply(self, changes: Changes) -> None:
+    async def save(self, *, services: FileChanges = _NONE, checks: FileChanges = _NONE) -> None:
         """Write and remove these files. They are durable on return. Raises `StorageError`."""
-        if self._is_stored:
-            await self._in_thread(lambda: self._apply(changes))
 
-    def note_state(self, state: TtlState) -> None:
-        """Write the state soon, without waiting.
+        def write() -> None:
+            _write_files(self._services, services)
+            _write_files(self._checks, checks)
+
+        if self._is_stored:
+            await self._in_thread(write)
+
+    def note_state(self, check_id: str, state: TtlState | None) -> None:
+        """Write the state soon, or remove it if it is None, without waiting.
 
         A crash may lose the latest reports. The check is then critical until the application
         reports again, which is safe.
         """
-        self._set_pending(state.check_id, state)
-
-    def drop_state(self, check_id: str) -> None:
-        self._set_pending(check_id, None)
-
-    def _set_pending(self, check_id: str, state: TtlState | None) -> None:
         if self._is_stored:
             self._pending_states[check_id] = state
             self._pending.set()
@@ -147,7 +138,7 @@ class Persistence:
         if not states:
             return
         try:
-            await self._in_thread(lambda: self._write_states(states))
+            await self._in_thread(lambda: _write_files(self._states, states))
         except StorageError as problem:
             logger.error("could not keep the state of TTL checks: error=%s", problem)
 
@@ -157,46 +148,21 @@ class Persistence:
             asyncio.get_running_loop().run_in_executor(self._thread, work)
         )
 
-    # The methods below run in the thread.
 
-    def _apply(self, changes: Changes) -> None:
-        with _translated(self._services):
-            _write_files(
-                self._services,
-                {stored.service.id: stored for stored in changes.save_services},
-                changes.drop_services,
-            )
-            _write_files(
-                self._checks,
-                {stored.check.id: stored for stored in changes.save_checks},
-                changes.drop_checks,
-            )
-
-    def _write_states(self, states: Mapping[str, TtlState | None]) -> None:
-        keep = {check_id: state for check_id, state in states.items() if state is not None}
-        drop = [check_id for check_id, state in states.items() if state is None]
-        with _translated(self._states):
-            _write_files(self._states, keep, drop)
-
-    def _load(self) -> Stored:
-        states = _read_files(self._states, TtlState)
-        return Stored(
-            services=_read_files(self._services, StoredService),
-            checks=_read_files(self._checks, StoredCheck),
-            states={state.check_id: state for state in states},
-        )
-
-
-def _write_files(directory: Path, keep: Mapping[str, msgspec.Struct], drop: Iterable[str]) -> None:
-    drop = tuple(drop)
-    if not keep and not drop:
+def _write_files(directory: Path, changes: FileChanges) -> None:
+    if not changes:
         return
-    make_private_directory(directory)
-    for name, value in keep.items():
-        _replace_file(directory / file_name(name), msgspec.json.encode(value))
-    for name in drop:
-        (directory / file_name(name)).unlink(missing_ok=True)
-    _sync_directory(directory)
+    try:
+        make_private_directory(directory)
+        for name, value in changes.items():
+            if value is None:
+                (directory / file_name(name)).unlink(missing_ok=True)
+            else:
+                _replace_file(directory / file_name(name), msgspec.json.encode(value))
+        _sync_directory(directory)
+    except OSError as problem:
+        text = f"cannot write {problem.filename or directory}: {problem.strerror or problem}"
+        raise (DiskFull if problem.errno in _DISK_FULL else StorageError)(text) from problem
 
 
 def _replace_file(path: Path, content: bytes) -> None:
@@ -240,13 +206,3 @@ def _read_file(path: Path, decoder: msgspec.json.Decoder[T]) -> T | None:
             "file=%s error=%s", path, problem
         )  # fmt: skip
         return None
-
-
-@contextlib.contextmanager
-def _translated(directory: Path) -> Iterator[None]:
-    try:
-        yield
-    except OSError as problem:
-        where = problem.filename or directory
-        text = f"cannot write {where}: {problem.strerror or problem}"
-        raise (DiskFull if problem.errno in _DISK_FULL else StorageError)(text) from problem

@@ -1,0 +1,35 @@
+"""Maintenance mode: a check that is always critical takes a service or the node out of service."""
+
+from __future__ import annotations
+
+from registry.config.definitions import CheckDefinition
+
+#: The type of these checks.
+MAINTENANCE = "maintenance"
+NODE_MAINTENANCE_ID = "_node_maintenance"
+SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
+
+DEFAULT_REASON = (
+    "Maintenance mode is enabled for this {}, but no reason was provided. "
+    "This is a default message."
+)
+
+
+def maintenance_id(service_id: str) -> str:
+    """Return the id of the check for maintenance mode of a service, or of the node if it is ""."""
+    return SERVICE_MAINTENANCE_PREFIX + service_id if service_id else NODE_MAINTENANCE_ID
+
+
+def maintenance_check(service_id: str, reason: str) -> CheckDefinition:
+    owner = "service" if service_id else "node"
+    return CheckDefinition(
+        id=maintenance_id(service_id),
+        name=f"{owner.capitalize()} Maintenance Mode",
+        notes=reason or DEFAULT_REASON.format(owner),
+        service_id=service_id,
+        status="critical",
+    )
+
+
+def is_maintenance_id(check_id: str) -> bool:
+    return check_id == NODE_MAINTENANCE_ID or check_id.startswith(SERVICE_MAINTENANCE_PREFIX)

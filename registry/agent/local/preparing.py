@@ -1,0 +1,120 @@
+"""Makes records of definitions: fills in what they omit, validates checks and creates runners."""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.agent.local.records import FROM_FILE, LocalCheck
+from registry.config.check_types import check_key
+from registry.config.definition_rules import (
+    DefinitionRefused,
+    check_error,
+    validate_script_permission,
+    with_minimums,
+)
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.values import AgentConfig
+from registry.errors import Rejected
+from registry.hooks import CheckType
+from registry.values.catalog import ServiceAddress, usual_port
+
+logger = logging.getLogger("registry.agent")
+
+#: Returns the check type that is registered under a key, or None.
+FindCheckType = Callable[[str], CheckType | None]
+
+
+def complete_service(definition: ServiceDefinition) -> ServiceDefinition:
+    """Return the service with its id and tagged addresses. Its checks are separate records."""
+    return replace(
+        definition,
+        id=definition.id or definition.name,
+        port=usual_port(definition.ports, definition.port),
+        tagged_addresses=_tagged_addresses(definition),
+        checks=(),
+        proxy=_proxy(definition.proxy),
+    )
+
+
+def _proxy(proxy: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Return the proxy; upstreams without a type become services."""
+    if proxy is None or not proxy.get("Upstreams"):
+        return proxy
+    return {
+        **proxy,
+        "Upstreams": [
+            {**each, "DestinationType": each.get("DestinationType") or "service"}
+            for each in proxy["Upstreams"]
+        ],
+    }
+
+
+def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress]:
+    """Return the given addresses, and the service's own address under unused names of its
+    family."""
+    try:
+        family = ipaddress.ip_address(definition.address).version
+    except ValueError:
+        return definition.tagged_addresses
+    own = ServiceAddress(definition.address, usual_port(definition.ports, definition.port))
+    return {f"lan_ipv{family}": own, f"wan_ipv{family}": own, **definition.tagged_addresses}
+
+
+def service_checks(definition: ServiceDefinition) -> list[CheckDefinition]:
+    """Return the service's checks; missing ids become `service:ID` or `service:ID:N`."""
+    service_id = definition.id or definition.name
+    several = len(definition.checks) > 1
+    return [
+        replace(
+            check,
+            id=check.id or f"service:{service_id}" + (f":{number}" if several else ""),
+            name=check.name or f"Service '{definition.name}' check",
+            service_id=service_id,
+            token=check.token or definition.token,
+        )
+        for number, check in enumerate(definition.checks, 1)
+    ]
+
+
+def complete_check(definition: CheckDefinition, config: AgentConfig) -> CheckDefinition:
+    """Return the check with its id, and with too small times raised to the minimum."""
+    complete, warnings = with_minimums(
+        replace(definition, id=definition.id or definition.name),
+        deregister_after_ns_min=config.check_deregister_interval_min_ns,
+    )
+    for warning in warnings:
+        logger.warning("%s", warning)
+    return complete
+
+
+def prepare_check(
+    definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
+) -> LocalCheck:
+    """Return the record of a complete check, with its runner. Installing it cannot fail.
+
+    Raises `Rejected` or `DefinitionRefused` if the check is invalid.
+    """
+    if not definition.id:
+        raise Rejected("CheckID missing")
+    validate_script_permission(
+        definition,
+        source="file" if source == FROM_FILE else "http",
+        enable_script_checks=config.enable_script_checks,
+        enable_local_script_checks=config.enable_local_script_checks or config.enable_script_checks,
+    )
+    if reason := check_error(definition):
+        raise DefinitionRefused(f"Check is not valid: {reason}")
+    key = check_key(definition)
+    kind = find_type(key)
+    if kind is None:
+        raise DefinitionRefused(f'check {definition.id}: there is no check type "{key}"')
+    try:
+        runner = kind.create(definition)
+    except ValueError as problem:
+        raise DefinitionRefused(f"Check is not valid: {problem}") from problem
+    return LocalCheck(definition, kind.type_name, source, runner)

@@ -1,0 +1,35 @@
+"""Which parts of a running agent a reload touches."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from registry.agent.watches.runner import Watches
+from registry.http.server import HttpServer
+from registry.testing.in_process import agent_in_process
+
+
+@pytest.mark.parametrize(
+    ("edit", "parts"),
+    [
+        pytest.param({}, [], id="service"),
+        pytest.param({"node_meta": {"a": "b"}}, ["http"], id="key"),
+        pytest.param({"watches": [{"type": "nodes", "args": ["true"]}]}, ["watches"], id="watch"),
+    ],
+)
+async def test_an_edit_touches_changed_parts_and_a_request_all(
+    monkeypatch: pytest.MonkeyPatch, edit: dict[str, object], parts: list[str]
+) -> None:
+    touched: list[str] = []
+    async with agent_in_process() as agent, asyncio.timeout(30):
+        monkeypatch.setattr(HttpServer, "configure", lambda *_: touched.append("http"))
+        monkeypatch.setattr(Watches, "replace", lambda *_: touched.append("watches"))
+        agent.write_config("web.json", {"service": {"name": "web"}, **edit})
+        index = "0"
+        while not (found := await agent.http.get(f"/v1/catalog/service/web?index={index}")).json():
+            index = found.headers["X-Consul-Index"]
+        assert touched == parts
+        await agent.http.put("/v1/agent/reload")
+        assert touched == [*parts, "http", "watches"]
