@@ -191,7 +191,7 @@ class PluginRecord:
             raise
         except RegistryError:
             raise
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             raise self.failed(hook, error) from error
         finally:
             self._ended(begin)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -87,6 +88,11 @@ async def test_a_timeout_error_of_the_plugin_itself_is_kept(record: PluginRecord
 
     with pytest.raises(PluginError, match="TimeoutError: the database is slow"):
         await record.call(HOOK, wait, limit_s=5)
+
+
+async def test_an_exit_in_a_worker_thread_does_not_end_the_agent(record: PluginRecord) -> None:
+    with pytest.raises(PluginError, match="SystemExit: 3"):
+        await record.call(HOOK, sys.exit, 3, limit_s=5)
 
 
 async def test_errors_in_passes_are_not_failures(record: PluginRecord) -> None:
