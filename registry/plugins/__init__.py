@@ -17,9 +17,6 @@ handler) are wrapped in the same way (`guards`).
 Start with `Plugins.load`.
 """
 
-from registry.plugins.collection import BUILTIN, Plugins
-from registry.plugins.discovery import GROUP
-from registry.plugins.record import Breaker, PluginRecord
-from registry.plugins.threads import PluginThreads
+from registry.plugins.collection import Plugins
 
-__all__ = ["BUILTIN", "GROUP", "Breaker", "PluginRecord", "PluginThreads", "Plugins"]
+__all__ = ["Plugins"]

@@ -7,41 +7,22 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import msgspec
 import pluggy
 
 from registry import hooks
 from registry.errors import ConfigError, PluginError, RegistryError
-from registry.hooks import (
-    AuthMethod,
-    ChangeSink,
-    CheckType,
-    CliCommand,
-    DefinitionSource,
-    DnsFilter,
-    HttpMiddleware,
-    HttpRoute,
-    KvValidator,
-    MetricsSink,
-    ServiceTransform,
-    StorageEngine,
-    UiPanel,
-    WatchHandler,
-)
 from registry.plugins import guards
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
-from registry.plugins.fields import field_error
-from registry.plugins.record import Counters, PluginRecord
+from registry.plugins.fields import answer_error
+from registry.plugins.record import BUILTIN, Counters, PluginRecord
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
 from registry.plugins.shown_settings import shown_settings
-from registry.plugins.threads import CLOSE_LIMIT_S, PluginThreads
-from registry.plugins.trial import validate_required
+from registry.plugins.threads import CLOSE_LIMIT_S
 
 logger = logging.getLogger("registry.plugins")
-
-BUILTIN = "builtin"
 
 #: Time limits at the start: for importing a plugin, and for asking it for a contribution.
 LOAD_LIMIT_S = 30.0
@@ -53,7 +34,7 @@ AT_START = frozenset({"registry_storage_engines"})
 
 HOOK_NAMES = [name for name in vars(hooks) if name.startswith("registry_")]
 
-T = TypeVar("T")
+T = TypeVar("T", bound=msgspec.Struct)
 
 
 class Plugins:
@@ -64,9 +45,9 @@ class Plugins:
         # half-way leaves nothing behind.
         self._managers: dict[str, pluggy.PluginManager] = {}
         self._records: dict[str, PluginRecord] = {}
-        self._contributions: dict[str, list[Any]] = {}
-        #: For each hook that was collected: the function that collects it again.
-        self._gatherers: dict[str, Callable[[], list[Any]]] = {}
+        self._contributions: dict[type, list[Any]] = {}
+        #: The types that were ever collected. `configure` collects them again.
+        self._used_kinds: list[type] = []
         #: The guarded contributions of a plugin to a hook; by hook and plugin.
         self._guarded_items: dict[tuple[str, str], list[Any]] = {}
         #: Increases when contributions change because settings were added or removed.
@@ -110,7 +91,7 @@ class Plugins:
         manager.add_hookspecs(hooks)
         options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
         marked = [found["specname"] or name for name, found in options.items() if found]
-        _validate(plugin, marked, record)
+        _record_mistakes(plugin, marked, record)
         try:
             manager.register(plugin, name=record.name)
         except (pluggy.PluginValidationError, ValueError) as error:
@@ -126,22 +107,18 @@ class Plugins:
         `load` did the same with the part of the selection that was known then.
         """
         self._required = selection.require
-        kept = sorted(
-            (each for each in self._records.values() if each.source != BUILTIN),
-            key=lambda record: selection.sort_key(record.name),
-        )
-        kept = [record for record in kept if selection.wants(record.name)]
-        for record in set(self._records.values()) - {*kept}:
-            if record.source != BUILTIN:
-                logger.info("plugin disabled plugin=%s", record.name)
-        builtin = [each for each in self._records.values() if each.source == BUILTIN]
-        self._records = {record.name: record for record in (*builtin, *kept)}
+        kept = {name: each for name, each in self._records.items() if each.source == BUILTIN}
+        for name in sorted(self._records, key=selection.sort_key):
+            if selection.wants(name):
+                kept[name] = self._records[name]
+            elif name not in kept:
+                logger.info("plugin disabled plugin=%s", name)
+        self._records = kept
         self._contributions.clear()
 
     def close(self) -> None:
         """End the threads of all plugins. Waits at most `CLOSE_LIMIT_S` in total."""
-        records = self._records.values()
-        ending = [each.threads.begin_close() for each in records if each.threads is not None]
+        ending = [record.threads.begin_close() for record in self._records.values()]
         deadline = time.monotonic() + CLOSE_LIMIT_S
         for thread in ending:
             if thread is not None:
@@ -167,9 +144,7 @@ class Plugins:
         }
         for name in given:
             if name not in self._records:
-                raise ConfigError(
-                    f"there is no plugin {name!r}; known are {self._known()}", field=SETTINGS_KEY
-                )
+                raise _unknown_plugin(name, self._records.keys() - {BUILTIN}, SETTINGS_KEY)
             if name not in types:
                 raise ConfigError("this plugin has no settings", field=f"{SETTINGS_KEY}.{name}")
         judged = {}
@@ -192,14 +167,30 @@ class Plugins:
         Raises `ConfigError` if a required plugin has failed, but only at the first call.
         """
         is_running = self._settings is not None
-        self._take(settings, is_running=is_running)
-        if not is_running:
-            validate_required(self, self._required)
+        self._replace_settings(settings, is_running=is_running)
+        if self._required and not is_running:
+            self._validate_required()
 
-    def _take(self, settings: Mapping[str, msgspec.Struct], *, is_running: bool) -> None:
-        before = {record.name for record in self._configured()}
+    def _validate_required(self) -> None:
+        self.collect_all()
+        for name in self._required:
+            record = self._records.get(name)
+            if record is None:
+                reason = "is not installed or is disabled"
+            elif record.errors:
+                reason = f"failed: {record.errors[0]}"
+            elif not self.is_configured(record):
+                reason = f"lacks settings: plugins.settings.{name}"
+            else:
+                continue
+            raise ConfigError(f"the required plugin {name!r} {reason}", field="plugins.require")
+
+    def _replace_settings(
+        self, settings: Mapping[str, msgspec.Struct], *, is_running: bool
+    ) -> None:
+        before = self._configured_names()
         self._settings = dict(settings)
-        after = {record.name for record in self._configured()}
+        after = self._configured_names()
         if before == after:
             return
         for record in self._records.values():
@@ -213,7 +204,7 @@ class Plugins:
         for hook, name in list(self._guarded_items):
             if name not in after:
                 del self._guarded_items[hook, name]
-        self._contributions = {hook: gather() for hook, gather in self._gatherers.items()}
+        self._contributions = {kind: self._gather(kind) for kind in self._used_kinds}
         self.generation += 1
 
     @property
@@ -226,8 +217,8 @@ class Plugins:
         records = self._records.values()
         return {each.name: list(each.needs_restart) for each in records if each.needs_restart}
 
-    def _configured(self) -> list[PluginRecord]:
-        return [record for record in self._records.values() if self.is_configured(record)]
+    def _configured_names(self) -> set[str]:
+        return {name for name, record in self._records.items() if self.is_configured(record)}
 
     def settings_of(self, name: str) -> msgspec.Struct | None:
         """The plugin's settings in use, or None."""
@@ -252,16 +243,13 @@ class Plugins:
     def _settings_type(self, record: PluginRecord) -> type[msgspec.Struct] | None:
         hook = "registry_settings"
         try:
-            kind = self._called(record, hook)
+            kind = record.call_now(hook, self.hook_of(record, hook), limit_s=COLLECT_LIMIT_S)
         except PluginError:
             return None
         if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
             return kind
         record.failed(hook, f"gave {kind!r}, expected a subclass of msgspec.Struct")
         return None
-
-    def _known(self) -> str:
-        return ", ".join(sorted(name for name in self._records if name != BUILTIN)) or "none"
 
     # -- life
 
@@ -289,12 +277,14 @@ class Plugins:
             if any(each is contribution for each in self.contributions_of(hook, record)):
                 record.failed(hook, reason)
 
-    def _called(self, record: PluginRecord, hook: str) -> Any:
-        return record.call_now(hook, self.hook_of(record, hook), limit_s=COLLECT_LIMIT_S)
-
     # -- contributions
 
-    def storage_engine(self, name: str) -> StorageEngine:
+    def collect_all(self) -> None:
+        """Collect the contributions to every hook. Errors are recorded."""
+        for kind in guards.RULES:
+            self._collect(kind)
+
+    def storage_engine(self, name: str) -> hooks.StorageEngine:
         """The engine with this name. Raises `ConfigError` with the known names if there is none."""
         engines = {engine.name: engine for engine in self.storage_engines()}
         if name not in engines:
@@ -304,108 +294,56 @@ class Plugins:
             )
         return engines[name]
 
-    def storage_engines(self) -> list[StorageEngine]:
-        return self._collect(
-            "registry_storage_engines",
-            StorageEngine,
-            lambda engine: engine.name,
-            guards.guard_engine,
-        )
+    def storage_engines(self) -> list[hooks.StorageEngine]:
+        return self._collect(hooks.StorageEngine)
 
-    def check_type(self, key: str) -> CheckType | None:
+    def check_type(self, key: str) -> hooks.CheckType | None:
         """The check type for the field `key` of a check definition."""
         return next((kind for kind in self.check_types() if kind.key == key), None)
 
-    def check_types(self) -> list[CheckType]:
-        return self._collect(
-            "registry_check_types", CheckType, lambda kind: kind.key, guards.guard_check_type
-        )
+    def check_types(self) -> list[hooks.CheckType]:
+        return self._collect(hooks.CheckType)
 
-    def definition_sources(self) -> list[DefinitionSource]:
-        return self._collect(
-            "registry_definition_sources",
-            DefinitionSource,
-            lambda it: it.suffix,
-            guards.guard_source,
-        )
+    def definition_sources(self) -> list[hooks.DefinitionSource]:
+        return self._collect(hooks.DefinitionSource)
 
     def service_transforms(self) -> list[guards.GuardedTransform]:
-        found = self._collect(
-            "registry_service_transforms",
-            ServiceTransform,
-            lambda transform: transform.name,
-            guards.guard_transform,
-        )
-        return [each for each in found if isinstance(each, guards.GuardedTransform)]
+        return cast("list[guards.GuardedTransform]", self._collect(hooks.ServiceTransform))
 
-    def metrics_sinks(self) -> list[MetricsSink]:
-        return self._collect(
-            "registry_metrics_sinks", MetricsSink, lambda sink: sink.name, guards.guard_metrics
-        )
+    def metrics_sinks(self) -> list[hooks.MetricsSink]:
+        return self._collect(hooks.MetricsSink)
 
-    def watch_handler(self, key: str) -> WatchHandler | None:
+    def watch_handler(self, key: str) -> hooks.WatchHandler | None:
         """The handler for the field `key` of a watch definition."""
         return next((handler for handler in self.watch_handlers() if handler.key == key), None)
 
-    def watch_handlers(self) -> list[WatchHandler]:
-        return self._collect(
-            "registry_watch_handlers",
-            WatchHandler,
-            lambda handler: handler.key,
-            guards.guard_handler,
-        )
+    def watch_handlers(self) -> list[hooks.WatchHandler]:
+        return self._collect(hooks.WatchHandler)
 
-    def change_sinks(self) -> list[ChangeSink]:
-        return self._collect(
-            "registry_change_sinks", ChangeSink, lambda sink: sink.name, guards.guard_sink
-        )
+    def change_sinks(self) -> list[hooks.ChangeSink]:
+        return self._collect(hooks.ChangeSink)
 
-    def kv_validators(self) -> list[KvValidator]:
-        return self._collect(
-            "registry_kv_validators",
-            KvValidator,
-            lambda validator: validator.name,
-            guards.guard_validator,
-        )
+    def kv_validators(self) -> list[hooks.KvValidator]:
+        return self._collect(hooks.KvValidator)
 
-    def http_routes(self) -> list[HttpRoute]:
-        return self._collect(
-            "registry_http_routes",
-            HttpRoute,
-            lambda route: f"{route.method.upper()} {route.pattern}",
-            guards.guard_route,
-        )
+    def http_routes(self) -> list[hooks.HttpRoute]:
+        return self._collect(hooks.HttpRoute)
 
-    def http_middleware(self) -> list[HttpMiddleware]:
-        return self._collect(
-            "registry_http_middleware", HttpMiddleware, lambda it: it.name, guards.guard_middleware
-        )
+    def http_middleware(self) -> list[hooks.HttpMiddleware]:
+        return self._collect(hooks.HttpMiddleware)
 
-    def auth_methods(self) -> list[AuthMethod]:
-        return self._collect(
-            "registry_auth_methods", AuthMethod, lambda method: method.name, guards.guard_auth
-        )
+    def auth_methods(self) -> list[hooks.AuthMethod]:
+        return self._collect(hooks.AuthMethod)
 
     def ui_panels(self) -> list[guards.GuardedPanel]:
         """The UI panels of all plugins. Slugs must be unique only within one plugin."""
-        found = self._collect(
-            "registry_ui_panels",
-            UiPanel,
-            lambda panel: panel.slug,
-            guards.guard_panel,
-            shared_names=False,
-        )
-        return [each for each in found if isinstance(each, guards.GuardedPanel)]
+        return cast("list[guards.GuardedPanel]", self._collect(hooks.UiPanel))
 
-    def dns_filters(self) -> list[DnsFilter]:
-        return self._collect(
-            "registry_dns_filters", DnsFilter, lambda it: it.name, guards.guard_dns_filter
-        )
+    def dns_filters(self) -> list[hooks.DnsFilter]:
+        return self._collect(hooks.DnsFilter)
 
-    def cli_commands(self) -> list[CliCommand]:
-        return self._collect(
-            "registry_cli_commands", CliCommand, lambda command: command.name, guards.guard_command
-        )
+    def cli_commands(self) -> list[hooks.CliCommand]:
+        return self._collect(hooks.CliCommand)
 
     def report(self) -> list[dict[str, Any]]:
         """All plugins as JSON data for `GET /v1/agent/plugins`, in the order of loading.
@@ -425,54 +363,33 @@ class Plugins:
 
     # -- internals
 
-    def _collect(
-        self,
-        hook: str,
-        kind: type[T],
-        name_of: Callable[[T], str],
-        guard: Callable[[T, PluginRecord], T],
-        *,
-        shared_names: bool = True,
-    ) -> list[T]:
-        """The contributions of all plugins to `hook`, in order. Each plugin is asked once.
+    def _collect(self, kind: type[T]) -> list[T]:
+        """The contributions of this type by all plugins, in order."""
+        if kind not in self._contributions:
+            if kind not in self._used_kinds:
+                self._used_kinds.append(kind)
+            self._contributions[kind] = self._gather(kind)
+        return list(self._contributions[kind])
 
-        With `shared_names`, names must be unique among all plugins, else within one plugin.
-        """
-
-        def gather() -> list[T]:
-            owners: dict[str, str] = {}
-            collected: list[T] = []
-            for record in self._configured():
-                for item in self._guarded(hook, kind, guard, record):
-                    name = name_of(item) if shared_names else f"{record.name}/{name_of(item)}"
-                    if name in owners:
-                        record.failed(hook, f"{name!r} is already defined by {owners[name]}")
-                        continue
+    def _gather(self, kind: type[T]) -> list[T]:
+        """Join the guarded contributions. A plugin is asked again only when it is reconfigured."""
+        hook, guard, name_format = guards.RULES[kind]
+        owners: dict[str, str] = {}
+        collected: list[T] = []
+        for record in filter(self.is_configured, self.records(hook)):
+            if (hook, record.name) not in self._guarded_items:
+                given = self._contribution(hook, kind, record)
+                if record.source != BUILTIN:
+                    given = [guard(each, record, hook) for each in given]
+                self._guarded_items[hook, record.name] = given
+            for item in self.contributions_of(hook, record):
+                name = name_format.format(item=item, plugin=record.name)
+                if name in owners:
+                    record.failed(hook, f"{name!r} is already defined by {owners[name]}")
+                else:
                     owners[name] = record.name
                     collected.append(item)
-            return collected
-
-        if hook not in self._contributions:
-            self._gatherers[hook] = gather
-            self._contributions[hook] = gather()
-        return list(self._contributions[hook])
-
-    def _guarded(
-        self,
-        hook: str,
-        kind: type[T],
-        guard: Callable[[T, PluginRecord], T],
-        record: PluginRecord,
-    ) -> list[T]:
-        """The guarded contributions of one plugin, which is asked again only when reconfigured."""
-        if hook not in record.hooks:
-            return []
-        key = (hook, record.name)
-        if key not in self._guarded_items:
-            given = self._contribution(hook, kind, record)
-            guarded = given if record.name == BUILTIN else [guard(each, record) for each in given]
-            self._guarded_items[key] = guarded
-        return self._guarded_items[key]
+        return collected
 
     def _contribution(self, hook: str, kind: type[T], record: PluginRecord) -> list[T]:
         """Ask one plugin for its contributions. Empty if it fails or returns wrong types."""
@@ -488,12 +405,8 @@ class Plugins:
             given = record.call_now(hook, items, limit_s=COLLECT_LIMIT_S)
         except RegistryError:
             return []
-        wrong = [item for item in given if not isinstance(item, kind)]
-        if wrong:
-            record.failed(hook, f"gave {type(wrong[0]).__name__}, expected {kind.__name__}")
-            return []
         for item in given:
-            if problem := field_error(item):
+            if problem := answer_error(item, kind):
                 record.failed(hook, problem)
                 return []
         return list(given)
@@ -503,8 +416,7 @@ class Plugins:
         while unique in self._records:
             number += 1
             unique = f"{name} ({number})"
-        threads = None if source == BUILTIN else PluginThreads(unique)
-        record = PluginRecord(unique, source, version, threads=threads)
+        record = PluginRecord(unique, source, version)
         self._records[unique] = record
         if number > 1:
             other = self._records[name].source
@@ -514,8 +426,7 @@ class Plugins:
         return record
 
     def _load(self, found: FoundPlugin) -> None:
-        threads = PluginThreads(found.name)
-        importing = PluginRecord(found.name, found.source, found.version, threads=threads)
+        importing = PluginRecord(found.name, found.source, found.version)
         try:
             plugin = importing.call_now("load", found.load, limit_s=LOAD_LIMIT_S)
         except RegistryError:
@@ -523,7 +434,7 @@ class Plugins:
             record.errors, record.errors_total = importing.errors, importing.errors_total
             return
         finally:
-            threads.close()
+            importing.threads.close()
         version = found.version or str(getattr(plugin, "__version__", ""))
         self.add(found.name, plugin, source=found.source, version=version)
         logger.info(
@@ -535,13 +446,15 @@ def _validate_selection(selection: PluginSelection, found: Sequence[str]) -> Non
     for key in ("enable", "require", "order"):
         for name in getattr(selection, key):
             if name not in found:
-                known = ", ".join(sorted(found)) or "none"
-                raise ConfigError(
-                    f"there is no plugin {name!r}; known are {known}", field=f"plugins.{key}"
-                )
+                raise _unknown_plugin(name, found, f"plugins.{key}")
 
 
-def _validate(plugin: object, marked: list[str], record: PluginRecord) -> None:
+def _unknown_plugin(name: str, names: Iterable[str], key: str) -> ConfigError:
+    known = ", ".join(sorted(names)) or "none"
+    return ConfigError(f"there is no plugin {name!r}; known are {known}", field=key)
+
+
+def _record_mistakes(plugin: object, marked: list[str], record: PluginRecord) -> None:
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
     for name in marked:
         if name not in HOOK_NAMES:

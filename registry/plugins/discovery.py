@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 
@@ -51,26 +52,23 @@ def in_directories(directories: Sequence[Path]) -> Iterator[FoundPlugin]:
                 continue
             file = path / "__init__.py" if path.is_dir() else path
             if file.suffix == ".py" and file.is_file():
-                yield FoundPlugin(path.stem, str(file), "", _loader(file, path))
+                yield FoundPlugin(path.stem, str(file), "", partial(_import, file, path))
 
 
-def _loader(file: Path, path: Path) -> Callable[[], ModuleType]:
-    def load() -> ModuleType:
-        # A unique module name, so that a plugin can have the same name as an installed module. A
-        # package imports its own modules relatively.
-        name = "registry_plugin_" + re.sub(r"\W", "_", str(path.resolve().with_suffix("")))
-        spec = importlib.util.spec_from_file_location(
-            name, file, submodule_search_locations=[str(path)] if path.is_dir() else None
-        )
-        assert spec is not None
-        assert spec.loader is not None
-        module = importlib.util.module_from_spec(spec)
-        sys.modules[name] = module
-        try:
-            spec.loader.exec_module(module)
-        except BaseException:
-            del sys.modules[name]
-            raise
-        return module
-
-    return load
+def _import(file: Path, path: Path) -> ModuleType:
+    # A unique module name, so that a plugin can have the same name as an installed module. A
+    # package imports its own modules relatively.
+    name = "registry_plugin_" + re.sub(r"\W", "_", str(path.resolve().with_suffix("")))
+    spec = importlib.util.spec_from_file_location(
+        name, file, submodule_search_locations=[str(path)] if path.is_dir() else None
+    )
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[name] = module
+    try:
+        spec.loader.exec_module(module)
+    except BaseException:
+        del sys.modules[name]
+        raise
+    return module

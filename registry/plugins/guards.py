@@ -1,8 +1,9 @@
 """Wraps the contributions of a plugin, so that its failures cannot harm the agent.
 
-Each guard takes one contribution and the plugin's record. It returns the same contribution with
-wrapped functions: they run in the plugin's threads, with a time limit, and their calls and failures
-are recorded. Built-in features are not wrapped.
+Each guard takes one contribution, the plugin's record and the name of the hook. It returns the same
+contribution with wrapped functions: they run in the plugin's threads, with a time limit, and their
+calls and failures are recorded. Built-in features are not wrapped. `RULES`, at the end, has one
+line for each type of contribution.
 """
 
 from __future__ import annotations
@@ -10,19 +11,18 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeout
-from functools import wraps
+from concurrent.futures import Future, wait
+from functools import partial, wraps
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from registry.errors import ConfigError, PluginError, RegistryError
 from registry.hooks import (
     AccessDenied,
     AuthMethod,
-    Change,
     ChangeSink,
     CheckResult,
     CheckRunner,
@@ -33,13 +33,10 @@ from registry.hooks import (
     DnsFilter,
     DnsQuestion,
     HttpAnswer,
-    HttpCall,
     HttpMiddleware,
     HttpRoute,
     Identity,
     KvValidator,
-    KvWrite,
-    Metric,
     MetricsSink,
     PanelRequest,
     PlaceLost,
@@ -85,10 +82,8 @@ PANEL_BYTES_MAX = 512 << 10
 #: Time limit for delivering one batch of changes.
 DELIVERY_LIMIT_S = 60.0
 
-_TRANSFORMS = "registry_service_transforms"
 
-
-def guard_engine(engine: StorageEngine, record: PluginRecord) -> StorageEngine:
+def guard_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> StorageEngine:
     """Reports errors while opening the store as errors of the plugin.
 
     Everything else is not wrapped: a storage engine that the configuration selects is trusted like
@@ -102,14 +97,13 @@ def guard_engine(engine: StorageEngine, record: PluginRecord) -> StorageEngine:
         except RegistryError:
             raise
         except Exception as error:
-            raise record.failed("registry_storage_engines", error) from error
+            raise record.failed(hook, error) from error
 
     return replace(engine, open=open_store)
 
 
-def guard_source(source: DefinitionSource, record: PluginRecord) -> DefinitionSource:
+def guard_source(source: DefinitionSource, record: PluginRecord, hook: str) -> DefinitionSource:
     def load(path: Path, text: str) -> Mapping[str, Any]:
-        hook = "registry_definition_sources"
         try:
             value: object = record.call_now(hook, source.load, path, text, limit_s=READ_LIMIT_S)
         except PluginError as error:
@@ -122,73 +116,43 @@ def guard_source(source: DefinitionSource, record: PluginRecord) -> DefinitionSo
     return replace(source, load=load)
 
 
-class _Creation:
-    """An object that a plugin creates from a definition, in its own time.
+def _begin_creation(
+    record: PluginRecord, hook: str, create: Callable[[], Any], *, needs: str
+) -> Future[Any]:
+    """Let a plugin create an object with the method `needs` from a definition, in its own time.
 
-    If the definition is wrong, the plugin raises `ValueError`. The caller gets it from `begin` if
-    it comes within `MAKE_LIMIT_S`, else when the object is used.
+    If the definition is wrong, the plugin raises `ValueError`. An error within `MAKE_LIMIT_S` is
+    raised here, as a `ValueError` with one sentence. `_created` raises a later one.
     """
 
-    def __init__(
-        self, record: PluginRecord, hook: str, create: Callable[[Any], Any], *, needs: str
-    ) -> None:
-        """`needs` is the method that the created object must have."""
-        self._record, self._hook, self._make, self._needs = record, hook, create, needs
-        self._future: Future[Any] | None = None
-        self._made: Any = None
-
-    def begin(self, definition: Any) -> None:
-        """Start creating the object. Raises `ValueError` with one sentence."""
-        record = self._record
-        record.calls += 1
-        if record.threads is None:
-            self._made = self._create(definition)
-            return
-        self._future = record.threads.submit(self._create, definition)
-        try:
-            self._made = self._future.result(MAKE_LIMIT_S)
-        except FutureTimeout:
-            if self._future.done():
-                raise self._failure() from None
-        except ValueError:
-            raise
-        except (Exception, SystemExit):
-            raise self._failure() from None
-
-    def _create(self, definition: Any) -> Any:
-        made = self._make(definition)
-        if not callable(getattr(made, self._needs, None)):
-            raise TypeError(f"gave {type(made).__name__}, which has no method {self._needs}")
+    def create_valid() -> Any:
+        made = create()
+        if not callable(getattr(made, needs, None)):
+            raise TypeError(f"gave {type(made).__name__}, which has no method {needs}")
         return made
 
-    @property
-    def made(self) -> Any:
-        """The object if it was created in time, else None. Optional methods are only known then."""
-        return self._made
-
-    def _failure(self) -> ValueError:
-        assert self._future is not None
-        problem = self._future.exception()
-        assert problem is not None
-        error = ValueError(str(self._record.failed(self._hook, problem)))
-        error.__cause__ = problem
-        return error
-
-    async def get(self) -> Any:
-        """Return the object as soon as it exists. Raises the error of its creation."""
-        if self._made is None:
-            assert self._future is not None
-            self._made = await asyncio.shield(asyncio.wrap_future(self._future))
-        return self._made
+    record.calls += 1
+    creation = record.threads.submit(create_valid)
+    if wait((creation,), MAKE_LIMIT_S).done and (problem := creation.exception()) is not None:
+        if isinstance(problem, ValueError):
+            raise problem
+        raise ValueError(str(record.failed(hook, problem))) from problem
+    return creation
 
 
-def guard_check_type(kind: CheckType, record: PluginRecord) -> CheckType:
-    hook = "registry_check_types"
+async def _created(creation: Future[Any]) -> Any:
+    """Return the object as soon as it exists. Raises the error of its creation."""
+    if creation.done():
+        return creation.result()
+    return await asyncio.shield(asyncio.wrap_future(creation))
 
+
+def guard_check_type(kind: CheckType, record: PluginRecord, hook: str) -> CheckType:
     def create(definition: Any) -> CheckRunner:
-        creation = _Creation(record, hook, kind.create, needs="run")
-        creation.begin(definition)
-        follows = hasattr(creation.made, "follow")
+        creation = _begin_creation(record, hook, partial(kind.create, definition), needs="run")
+        # Optional methods are known only if the runner was created in time.
+        is_made = creation.done() and creation.exception() is None
+        follows = is_made and hasattr(creation.result(), "follow")
         return (FollowingRunner if follows else GuardedRunner)(creation, record, hook)
 
     return replace(kind, create=create)
@@ -197,7 +161,7 @@ def guard_check_type(kind: CheckType, record: PluginRecord) -> CheckType:
 class GuardedRunner:
     """Runs a plugin's check in the plugin's threads, and records its failures."""
 
-    def __init__(self, creation: _Creation, record: PluginRecord, hook: str) -> None:
+    def __init__(self, creation: Future[Any], record: PluginRecord, hook: str) -> None:
         self._creation, self._record, self._hook = creation, record, hook
         self._context: Any = None
 
@@ -216,7 +180,7 @@ class GuardedRunner:
         return CheckResult("critical", str(wrong))
 
     async def _bound(self) -> Any:
-        runner = await self._creation.get()
+        runner = await _created(self._creation)
         context, self._context = self._context, None
         if context is not None and hasattr(runner, "bind"):
             await self._record.call(self._hook, runner.bind, context, limit_s=HANDLER_LIMIT_S)
@@ -242,15 +206,14 @@ class FollowingRunner(GuardedRunner):
         await self._record.call(self._hook, runner.follow, hand_over, limit_s=None)
 
 
-def guard_handler(handler: WatchHandler, record: PluginRecord) -> WatchHandler:
-    hook = "registry_watch_handlers"
-
+def guard_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
     def create(definition: Any) -> Callable[[int, bytes], Awaitable[None]]:
-        creation = _Creation(record, hook, handler.create, needs="__call__")
-        creation.begin(definition)
+        creation = _begin_creation(
+            record, hook, partial(handler.create, definition), needs="__call__"
+        )
 
         async def handle(index: int, data: bytes) -> None:
-            function = await creation.get()
+            function = await _created(creation)
             await record.call(hook, function, index, data, limit_s=HANDLER_LIMIT_S)
 
         return handle
@@ -258,49 +221,82 @@ def guard_handler(handler: WatchHandler, record: PluginRecord) -> WatchHandler:
     return replace(handler, create=create)
 
 
-def guard_sink(sink: ChangeSink, record: PluginRecord) -> ChangeSink:
-    async def deliver(changes: Sequence[Change]) -> None:
-        await record.call(
-            "registry_change_sinks",
-            sink.deliver,
-            changes,
-            limit_s=DELIVERY_LIMIT_S,
-            allowed_errors=(PlaceLost,),
-        )
-
+def guard_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSink:
+    deliver = partial(
+        record.call, hook, sink.deliver, limit_s=DELIVERY_LIMIT_S, allowed_errors=(PlaceLost,)
+    )
     return replace(sink, deliver=deliver)
 
 
-def guard_validator(validator: KvValidator, record: PluginRecord) -> KvValidator:
-    """Makes `validate` async. It raises nothing but `WriteRefused`."""
-    hook = "registry_kv_validators"
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Gate:
+    """Calls functions that may refuse a request by raising `refusal`."""
 
-    async def validate(write: KvWrite) -> None:
-        try:
-            await record.call_guarded(
-                hook,
-                validator.validate,
-                write,
-                limit_s=VALIDATE_LIMIT_S,
-                allowed_errors=(WriteRefused,),
-            )
-        except RegistryError as problem:
-            if validator.on_failure != "allow":
-                raise WriteRefused(f"the write could not be validated: {problem}", 403) from problem
+    record: PluginRecord
+    hook: str
+    limit_s: float
+    refusal: type[WriteRefused | AccessDenied]
+    #: The type of a result other than None. Without it, results are ignored.
+    expects: type[Struct] | None = None
 
-    return replace(validator, validate=validate)
+    def guarded(self, function: Callable[..., Any], failure: str = "") -> Callable[..., Any]:
+        """Make the function async. It raises nothing but `refusal`.
+
+        If the plugin fails, it refuses with the text `failure`; without a text it returns None.
+        """
+
+        async def call(*arguments: Any) -> Any:
+            try:
+                result = await self.record.call_guarded(
+                    self.hook,
+                    function,
+                    *arguments,
+                    limit_s=self.limit_s,
+                    allowed_errors=(self.refusal,),
+                    result_error=self._result_error,
+                )
+            except RegistryError as problem:
+                if failure:
+                    raise self.refusal(f"{failure}: {problem}", 403) from problem
+                return None
+            return result if self.expects else None
+
+        return call
+
+    def _result_error(self, result: object) -> str | None:
+        return answer_error(result, self.expects) if self.expects and result is not None else None
+
+
+def guard_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
+    gate = _Gate(record, hook, VALIDATE_LIMIT_S, WriteRefused)
+    failure = "" if validator.on_failure == "allow" else "the write could not be validated"
+    return replace(validator, validate=gate.guarded(validator.validate, failure))
+
+
+def guard_auth(method: AuthMethod, record: PluginRecord, hook: str) -> AuthMethod:
+    gate = _Gate(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=Identity)
+    failure = "authentication is not possible now" if method.required else ""
+    return replace(method, authenticate=gate.guarded(method.authenticate, failure))
+
+
+def guard_middleware(middleware: HttpMiddleware, record: PluginRecord, hook: str) -> HttpMiddleware:
+    gate = _Gate(record, hook, MIDDLEWARE_LIMIT_S, AccessDenied, expects=HttpAnswer)
+    before = None if middleware.before is None else gate.guarded(middleware.before)
+    after = None if middleware.after is None else gate.guarded(middleware.after)
+    return replace(middleware, before=before, after=after)
 
 
 class GuardedTransform(ServiceTransform, frozen=True, kw_only=True):
     """A plugin's transform. If it fails, the definition stays unchanged."""
 
     record: PluginRecord
+    hook: str
 
     def now(self, definition: dict[str, Any], source: str) -> dict[str, Any]:
         """Transform a definition and block until it is done: for threads without an event loop."""
         try:
             changed = self.record.call_now(
-                _TRANSFORMS, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
+                self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
             )
         except RegistryError:
             return definition
@@ -310,7 +306,7 @@ class GuardedTransform(ServiceTransform, frozen=True, kw_only=True):
         """Transform a definition from the agent's event loop."""
         try:
             changed = await self.record.call_guarded(
-                _TRANSFORMS, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
+                self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
             )
         except RegistryError:
             return definition
@@ -318,31 +314,25 @@ class GuardedTransform(ServiceTransform, frozen=True, kw_only=True):
 
     def refuse(self, problem: Exception) -> None:
         """Record that the transform returned an invalid definition."""
-        self.record.failed(_TRANSFORMS, problem)
+        self.record.failed(self.hook, problem)
 
     def _checked(self, changed: object, definition: dict[str, Any]) -> dict[str, Any]:
         if isinstance(changed, Mapping):
             return dict(changed)
-        self.record.failed(_TRANSFORMS, f"gave {type(changed).__name__}, expected a mapping")
+        self.record.failed(self.hook, f"gave {type(changed).__name__}, expected a mapping")
         return definition
 
 
-def guard_transform(transform: ServiceTransform, record: PluginRecord) -> ServiceTransform:
-    return GuardedTransform(name=transform.name, transform=transform.transform, record=record)
+def guard_transform(given: ServiceTransform, record: PluginRecord, hook: str) -> GuardedTransform:
+    return GuardedTransform(name=given.name, transform=given.transform, record=record, hook=hook)
 
 
-def guard_metrics(sink: MetricsSink, record: PluginRecord) -> MetricsSink:
-    async def deliver(metrics: Sequence[Metric]) -> None:
-        await record.call_guarded(
-            "registry_metrics_sinks", sink.deliver, metrics, limit_s=METRICS_LIMIT_S
-        )
-
+def guard_metrics(sink: MetricsSink, record: PluginRecord, hook: str) -> MetricsSink:
+    deliver = partial(record.call_guarded, hook, sink.deliver, limit_s=METRICS_LIMIT_S)
     return replace(sink, deliver=deliver)
 
 
-def guard_route(route: HttpRoute, record: PluginRecord) -> HttpRoute:
-    hook = "registry_http_routes"
-
+def guard_route(route: HttpRoute, record: PluginRecord, hook: str) -> HttpRoute:
     @wraps(route.handler)
     async def handle(request: Any) -> Any:
         response = await record.call(hook, route.handler, request, limit_s=route.limit_s)
@@ -378,91 +368,35 @@ async def _guarded_stream(
         yield chunk
 
 
-def guard_middleware(middleware: HttpMiddleware, record: PluginRecord) -> HttpMiddleware:
-    """Makes both functions async. They raise only `AccessDenied`, and return None on failure."""
-    hook = "registry_http_middleware"
-
-    def guarded(function: Callable[..., Any] | None) -> Callable[..., Any] | None:
-        if function is None:
-            return None
-
-        async def call(*arguments: Any) -> HttpAnswer | None:
-            try:
-                answer: HttpAnswer | None = await record.call_guarded(
-                    hook,
-                    function,
-                    *arguments,
-                    limit_s=MIDDLEWARE_LIMIT_S,
-                    allowed_errors=(AccessDenied,),
-                    expects=HttpAnswer,
-                )
-            except RegistryError:
-                return None
-            return answer
-
-        return call
-
-    return replace(middleware, before=guarded(middleware.before), after=guarded(middleware.after))
-
-
-def guard_auth(method: AuthMethod, record: PluginRecord) -> AuthMethod:
-    """Makes the function async. It raises nothing but `AccessDenied`."""
-    hook = "registry_auth_methods"
-
-    async def authenticate(call: HttpCall) -> Identity | None:
-        try:
-            identity: Identity | None = await record.call_guarded(
-                hook,
-                method.authenticate,
-                call,
-                limit_s=MIDDLEWARE_LIMIT_S,
-                allowed_errors=(AccessDenied,),
-                expects=Identity,
-            )
-        except RegistryError as problem:
-            if method.required:
-                raise AccessDenied(f"authentication is not possible now: {problem}") from problem
-            return None
-        return identity
-
-    return replace(method, authenticate=authenticate)
-
-
 class GuardedPanel(UiPanel, frozen=True, kw_only=True):
     """A plugin's panel. Call `draw` instead of `render`."""
 
     record: PluginRecord
+    hook: str
 
     async def draw(self, request: PanelRequest) -> str:
         """The panel's HTML. Raises `PluginError` or another `RegistryError` if rendering fails."""
         html: str = await self.record.call_guarded(
-            "registry_ui_panels",
-            self.render,
-            request,
-            limit_s=PANEL_LIMIT_S,
-            result_error=_html_error,
+            self.hook, self.render, request, limit_s=PANEL_LIMIT_S, result_error=_html_error
         )
         return html
 
 
-def _html_error(given: object) -> str:
+def _html_error(given: object) -> str | None:
     if type(given) is not str:  # no subclass: its methods would be plugin code
         return f"gave {type(given).__name__}, expected text"
     # Compare the number of characters first, which needs no encoding.
     size = len(given) if len(given) > PANEL_BYTES_MAX else len(given.encode("utf-8", "replace"))
-    return f"gave {size} bytes, at most {PANEL_BYTES_MAX}" if size > PANEL_BYTES_MAX else ""
+    return f"gave {size} bytes, at most {PANEL_BYTES_MAX}" if size > PANEL_BYTES_MAX else None
 
 
-def guard_panel(panel: UiPanel, record: PluginRecord) -> UiPanel:
-    return GuardedPanel(**{name: getattr(panel, name) for name in _OF_PANEL}, record=record)
+def guard_panel(panel: UiPanel, record: PluginRecord, hook: str) -> UiPanel:
+    fields = {name: getattr(panel, name) for name in UiPanel.__struct_fields__}
+    return GuardedPanel(**fields, record=record, hook=hook)
 
 
-_OF_PANEL = UiPanel.__struct_fields__
-
-
-def guard_dns_filter(chooser: DnsFilter, record: PluginRecord) -> DnsFilter:
+def guard_dns_filter(chooser: DnsFilter, record: PluginRecord, hook: str) -> DnsFilter:
     """Makes the function async. It raises nothing, and returns only answers that it was given."""
-    hook = "registry_dns_filters"
 
     async def choose(question: DnsQuestion, answers: Sequence[DnsAnswer]) -> Sequence[DnsAnswer]:
         shown = {(each.node, each.service_id): each for each in answers}
@@ -484,12 +418,38 @@ def guard_dns_filter(chooser: DnsFilter, record: PluginRecord) -> DnsFilter:
     return replace(chooser, filter=choose)
 
 
-def guard_command(command: CliCommand, record: PluginRecord) -> CliCommand:
+def guard_command(command: CliCommand, record: PluginRecord, hook: str) -> CliCommand:
     """Counts the calls. There is no time limit: a command runs in its own process."""
 
     def run(arguments: Any) -> int:
         record.calls += 1
-        status: int = command.run(arguments)
-        return status
+        return command.run(arguments)
 
     return replace(command, run=run)
+
+
+class HookRule(NamedTuple):
+    """How contributions of one type are collected."""
+
+    hook: str
+    guard: Callable[[Any, PluginRecord, str], Any]
+    #: The format of the name that only one contribution may have.
+    name: str = "{item.name}"
+
+
+RULES: dict[type, HookRule] = {
+    StorageEngine: HookRule("registry_storage_engines", guard_engine),
+    CheckType: HookRule("registry_check_types", guard_check_type, "{item.key}"),
+    DefinitionSource: HookRule("registry_definition_sources", guard_source, "{item.suffix}"),
+    ServiceTransform: HookRule("registry_service_transforms", guard_transform),
+    MetricsSink: HookRule("registry_metrics_sinks", guard_metrics),
+    WatchHandler: HookRule("registry_watch_handlers", guard_handler, "{item.key}"),
+    ChangeSink: HookRule("registry_change_sinks", guard_sink),
+    KvValidator: HookRule("registry_kv_validators", guard_validator),
+    HttpRoute: HookRule("registry_http_routes", guard_route, "{item.method} {item.pattern}"),
+    HttpMiddleware: HookRule("registry_http_middleware", guard_middleware),
+    AuthMethod: HookRule("registry_auth_methods", guard_auth),
+    UiPanel: HookRule("registry_ui_panels", guard_panel, "{plugin}/{item.slug}"),
+    DnsFilter: HookRule("registry_dns_filters", guard_dns_filter),
+    CliCommand: HookRule("registry_cli_commands", guard_command),
+}

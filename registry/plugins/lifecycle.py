@@ -45,7 +45,7 @@ class AgentFacts:
     data_dir: Path | None
 
 
-class Tasks:
+class _Tasks:
     """The tasks of one plugin. A task that fails is recorded, and the others continue."""
 
     def __init__(self, record: PluginRecord) -> None:
@@ -72,7 +72,7 @@ class Tasks:
             await asyncio.wait(tasks, timeout=STOP_LIMIT_S)
 
 
-class Context:
+class _Context:
     """The `registry.hooks.PluginContext` of one plugin."""
 
     def __init__(self, record: PluginRecord, plugins: Plugins, facts: AgentFacts) -> None:
@@ -80,7 +80,7 @@ class Context:
         self.node_name, self.node_id = facts.node_name, facts.node_id
         self.datacenter, self.is_server = facts.datacenter, facts.is_server
         self.config = facts.config
-        self.tasks = Tasks(record)
+        self.tasks = _Tasks(record)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")
         self._plugins, self._facts = plugins, facts
         self._client: AsyncClient | None = None
@@ -120,66 +120,51 @@ class Lifecycle:
     def __init__(self, plugins: Plugins, facts: AgentFacts) -> None:
         self._plugins = plugins
         self._facts = facts
-        self._started: dict[str, tuple[PluginRecord, Context]] = {}
+        self._started: dict[PluginRecord, _Context] = {}
 
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
-        await self._each(
-            [record for record in self._with_lifecycle_hooks() if record.name not in self._started],
-            self._start,
-        )
+        records = [each for hook in (START, STOP, CHANGED) for each in self._plugins.records(hook)]
+        async with asyncio.TaskGroup() as group:
+            for record in dict.fromkeys(records):
+                if record not in self._started and self._plugins.is_configured(record):
+                    group.create_task(self._start(record))
 
     async def settings_changed(self, names: set[str]) -> None:
         """Inform these plugins about new settings. Start plugins that were waiting for them."""
-        running = [record for name, (record, _) in self._started.items() if name in names]
+        running = dict(self._started)
         await self.start()
-        await self._each(running, self._notify_changed)
+        async with asyncio.TaskGroup() as group:
+            for record, context in running.items():
+                if record.name in names:
+                    group.create_task(self._call(record, CHANGED, context, CHANGED_LIMIT_S))
 
     async def stop(self) -> None:
         """Stop all started plugins and their tasks."""
-        await self._each([record for record, _ in self._started.values()], self._stop)
+        async with asyncio.TaskGroup() as group:
+            for record, context in self._started.items():
+                group.create_task(self._stop(record, context))
         self._started.clear()
 
-    def _with_lifecycle_hooks(self) -> list[PluginRecord]:
-        found = {
-            record.name: record
-            for hook in (START, STOP, CHANGED)
-            for record in self._plugins.records(hook)
-        }
-        return [record for record in found.values() if self._plugins.is_configured(record)]
-
-    async def _each(
-        self,
-        records: list[PluginRecord],
-        act: Callable[[PluginRecord], Coroutine[Any, Any, None]],
-    ) -> None:
-        async with asyncio.TaskGroup() as group:
-            for record in records:
-                group.create_task(act(record))
-
     async def _start(self, record: PluginRecord) -> None:
-        context = Context(record, self._plugins, self._facts)
+        context = _Context(record, self._plugins, self._facts)
         if await self._call(record, START, context, START_LIMIT_S):
-            self._started[record.name] = (record, context)
+            self._started[record] = context
         else:
             await self._close(record, context)
 
-    async def _notify_changed(self, record: PluginRecord) -> None:
-        await self._call(record, CHANGED, self._started[record.name][1], CHANGED_LIMIT_S)
-
-    async def _stop(self, record: PluginRecord) -> None:
-        context = self._started[record.name][1]
+    async def _stop(self, record: PluginRecord, context: _Context) -> None:
         await self._call(record, STOP, context, STOP_LIMIT_S)
         await self._close(record, context)
 
-    async def _close(self, record: PluginRecord, context: Context) -> None:
+    async def _close(self, record: PluginRecord, context: _Context) -> None:
         try:
             await record.call("close", context.close, limit_s=STOP_LIMIT_S)
         except RegistryError:
             logger.warning("plugin tasks did not stop in time plugin=%s", record.name)
 
     async def _call(
-        self, record: PluginRecord, hook: str, context: Context, limit_s: float
+        self, record: PluginRecord, hook: str, context: _Context, limit_s: float
     ) -> bool:
         """Call a lifecycle hook. Returns False if it fails, True if the plugin has none."""
         if hook not in record.hooks:

@@ -6,20 +6,20 @@ import asyncio
 import inspect
 import logging
 import time
-from collections.abc import Callable
-from concurrent.futures import Future
-from concurrent.futures import TimeoutError as FutureTimeout
+from collections.abc import Callable, Iterator
+from concurrent.futures import wait
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import FrameType, TracebackType
 from typing import Any, Protocol
 
-import msgspec
-
 from registry.errors import Overloaded, PluginError, RegistryError
-from registry.plugins.fields import answer_error
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
 
 logger = logging.getLogger("registry.plugins")
+
+#: The name and the source of the built-in features.
+BUILTIN = "builtin"
 
 #: How many errors are kept per plugin. The first ones tell the most, and a check that fails every
 #: second must not fill the memory.
@@ -43,6 +43,7 @@ GUARDED_MAX = OUTSTANDING_MAX // 2
 #: Packages that a call passes before it reaches the plugin's code.
 _CALLERS = {"registry", "pluggy", "concurrent", "asyncio", "importlib", "_frozen_importlib"}
 
+_ErrorTypes = tuple[type[Exception], ...]
 _ExcInfo = tuple[type[BaseException], BaseException, TracebackType]
 
 
@@ -68,9 +69,6 @@ class Breaker:
 
     def allows(self, now: float) -> bool:
         return now >= self.open_until
-
-    def is_open(self, now: float) -> bool:
-        return not self.allows(now)
 
     def succeeded(self) -> None:
         self.failures, self.open_until, self._pause_s = 0, 0.0, PAUSE_S
@@ -101,9 +99,11 @@ class PluginRecord:
     seconds: float = 0.0
     breakers: dict[str, Breaker] = field(default_factory=dict)
     counters: Counters | None = None
-    #: None for built-in features, which run where they are called.
-    threads: PluginThreads | None = None
+    threads: PluginThreads = field(init=False)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
+
+    def __post_init__(self) -> None:
+        self.threads = PluginThreads(self.name)
 
     def failed(self, hook: str, error: BaseException | str) -> PluginError:
         """Record and log a failure. Returns it as an error that the caller may raise.
@@ -121,34 +121,25 @@ class PluginRecord:
             traceback = None  # already in the log
         elif len(self.errors) < ERRORS_MAX:
             self.errors.append(kept)
-        if self.counters is not None:
-            self.counters.count("plugin.errors", plugin=self.name, hook=hook)
+        self._count("plugin.errors", hook)
         # A plugin may fail all the time: later, only the 32nd, 64th, … failures are logged.
         if self.errors_total <= ERRORS_MAX or self.errors_total.bit_count() == 1:
             text = "plugin failed plugin=%s hook=%s reason=%s"
             logger.error(text, self.name, hook, reason, exc_info=traceback)
         return PluginError(self.name, hook, reason)
 
-    # Calls. Errors in `allowed_errors` belong to the hook's contract and are not failures. A
-    # `RegistryError` is raised unchanged. All other errors become a `PluginError`.
+    @contextmanager
+    def _recorded(self, hook: str, allowed_errors: _ErrorTypes = ()) -> Iterator[None]:
+        """Count and time one call.
 
-    def call_now(
-        self,
-        hook: str,
-        function: Callable[..., Any],
-        *arguments: Any,
-        limit_s: float,
-        allowed_errors: tuple[type[Exception], ...] = (),
-    ) -> Any:
-        """Run a function in a thread of the plugin and block until it ends.
-
-        For code without an event loop, or in a thread that may wait.
+        Errors in `allowed_errors` belong to the hook's contract and are not failures. A
+        `RegistryError` is raised unchanged. All other errors become a `PluginError`.
         """
-        begin = self._began(hook)
+        self.calls += 1
+        self._count("plugin.calls", hook)
+        begin = time.perf_counter()
         try:
-            if self.threads is None:
-                return function(*arguments)
-            return self._result_now(function, arguments, limit_s)
+            yield
         except allowed_errors:
             raise
         except RegistryError:
@@ -156,20 +147,23 @@ class PluginRecord:
         except (Exception, SystemExit) as error:
             raise self.failed(hook, error) from error
         finally:
-            self._ended(begin)
+            self.seconds += time.perf_counter() - begin
 
-    def _result_now(
-        self, function: Callable[..., Any], arguments: tuple[Any, ...], limit_s: float
+    def call_now(
+        self, hook: str, function: Callable[..., Any], *arguments: Any, limit_s: float
     ) -> Any:
-        assert self.threads is not None
-        future = self.threads.submit(function, *arguments)
-        try:
-            return future.result(limit_s)
-        except FutureTimeout:
-            if future.done():
-                raise  # raised by the function itself
+        """Run a function in a thread of the plugin and block until it ends.
+
+        For code without an event loop, or in a thread that may wait. Built-in features run here.
+        """
+        with self._recorded(hook):
+            if self.source == BUILTIN:
+                return function(*arguments)
+            future = self.threads.submit(function, *arguments)
+            if wait((future,), limit_s).done:
+                return future.result()
             future.cancel()
-            raise TimeoutError(timeout_text(limit_s)) from None
+            raise TimeoutError(timeout_text(limit_s))
 
     async def call(
         self,
@@ -177,45 +171,24 @@ class PluginRecord:
         function: Callable[..., Any],
         *arguments: Any,
         limit_s: float | None,
-        allowed_errors: tuple[type[Exception], ...] = (),
+        allowed_errors: _ErrorTypes = (),
     ) -> Any:
         """Run a function of the plugin and await its result on the agent's event loop.
 
         An async function runs on the plugin's event loop, any other one in a worker thread. With
         `limit_s` None, the caller sets the time limit by cancelling.
         """
-        begin = self._began(hook)
-        try:
-            return await self._result(function, arguments, limit_s)
-        except allowed_errors:
-            raise
-        except RegistryError:
-            raise
-        except (Exception, SystemExit) as error:
-            raise self.failed(hook, error) from error
-        finally:
-            self._ended(begin)
-
-    async def _result(
-        self, function: Callable[..., Any], arguments: tuple[Any, ...], limit_s: float | None
-    ) -> Any:
-        if self.threads is None:
-            result = function(*arguments)
-            return await result if inspect.isawaitable(result) else result
-        is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(
-            getattr(function, "__call__", None)  # noqa: B004 - gets the method itself
-        )
-        submit = self.threads.submit_async if is_async else self.threads.submit
-        future: Future[Any] = submit(function, *arguments)
-        # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
-        waiting = asyncio.wrap_future(future)
-        try:
-            done, _ = await asyncio.wait((waiting,), timeout=limit_s)
-            if done:
-                return waiting.result()
-            raise TimeoutError(timeout_text(limit_s or 0.0))
-        finally:
-            waiting.cancel()  # no longer needed
+        with self._recorded(hook, allowed_errors):
+            submit = self.threads.submit_async if _is_async(function) else self.threads.submit
+            waiting = asyncio.wrap_future(submit(function, *arguments))
+            try:
+                # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
+                done, _ = await asyncio.wait((waiting,), timeout=limit_s)
+                if done:
+                    return waiting.result()
+                raise TimeoutError(timeout_text(limit_s or 0.0))
+            finally:
+                waiting.cancel()  # no longer needed
 
     async def call_guarded(
         self,
@@ -223,77 +196,51 @@ class PluginRecord:
         function: Callable[..., Any],
         *arguments: Any,
         limit_s: float,
-        allowed_errors: tuple[type[Exception], ...] = (),
-        expects: type[msgspec.Struct] | None = None,
-        result_error: Callable[[Any], str] | None = None,
+        allowed_errors: _ErrorTypes = (),
+        result_error: Callable[[Any], str | None] = lambda result: None,
     ) -> Any:
         """Like `call`, but through the hook's circuit breaker.
 
-        Raises `PluginError` at once while the breaker is open. Also raises it if the result is
-        neither None nor of the type `expects`, or if `result_error` returns a text for it.
+        Raises `PluginError` at once while the breaker is open. Also raises it if `result_error`
+        returns a text for the result.
 
         `limit_s` starts when the call gets its turn. That is soon, because calls that hang open the
         breaker.
         """
-
-        def error_in(result: Any) -> str:
-            if expects is not None and result is not None:
-                return answer_error(result, expects) or ""
-            return result_error(result) if result_error is not None else ""
-
         async with self._turns:
-            return await self._call_in_turn(
-                hook, function, arguments, limit_s, allowed_errors, error_in
-            )
-
-    async def _call_in_turn(
-        self,
-        hook: str,
-        function: Callable[..., Any],
-        arguments: tuple[Any, ...],
-        limit_s: float,
-        allowed_errors: tuple[type[Exception], ...],
-        error_in: Callable[[Any], str],
-    ) -> Any:
-        breaker = self.breakers.setdefault(hook, Breaker())
-        if not breaker.allows(time.monotonic()):
-            raise PluginError(self.name, hook, "it failed too often and is paused for a while")
-        try:
-            result = await self.call(
-                hook, function, *arguments, limit_s=limit_s, allowed_errors=allowed_errors
-            )
-        except allowed_errors:
+            breaker = self.breakers.setdefault(hook, Breaker())
+            if not breaker.allows(time.monotonic()):
+                raise PluginError(self.name, hook, "it failed too often and is paused for a while")
+            try:
+                result = await self.call(
+                    hook, function, *arguments, limit_s=limit_s, allowed_errors=allowed_errors
+                )
+            except allowed_errors:
+                breaker.succeeded()
+                raise
+            except RegistryError as problem:
+                if isinstance(problem, Overloaded):
+                    self.failed(hook, str(problem))
+                hung = isinstance(problem.__cause__, TimeoutError)
+                self._count_failure(hook, weight=HANG_WEIGHT if hung else 1)
+                raise
+            if reason := result_error(result):
+                failure = self.failed(hook, reason)
+                self._count_failure(hook)
+                raise failure
             breaker.succeeded()
-            raise
-        except RegistryError as problem:
-            if isinstance(problem, Overloaded):
-                self.failed(hook, str(problem))
-            hung = isinstance(problem.__cause__, TimeoutError)
-            self._count_failure(hook, weight=HANG_WEIGHT if hung else 1)
-            raise
-        if reason := error_in(result):
-            failure = self.failed(hook, reason)
-            self._count_failure(hook)
-            raise failure
-        breaker.succeeded()
-        return result
+            return result
 
     def _count_failure(self, hook: str, weight: int = 1) -> None:
         breaker = self.breakers.setdefault(hook, Breaker())
         if pause := breaker.failed(time.monotonic(), weight):
             text = "plugin hook is paused plugin=%s hook=%s failures=%d seconds=%.0f"
             logger.warning(text, self.name, hook, breaker.failures, pause)
-            if self.counters is not None:
-                self.counters.count("plugin.breaker_opened", plugin=self.name, hook=hook)
+            self._count("plugin.breaker_opened", hook)
 
-    def _began(self, hook: str) -> float:
-        self.calls += 1
+    def _count(self, metric: str, hook: str) -> None:
         if self.counters is not None:
-            self.counters.count("plugin.calls", plugin=self.name, hook=hook)
-        return time.perf_counter()
-
-    def _ended(self, begin: float) -> None:
-        self.seconds += time.perf_counter() - begin
+            self.counters.count(metric, plugin=self.name, hook=hook)
 
     def report(self) -> dict[str, Any]:
         """The record as JSON data, for `GET /v1/agent/plugins`."""
@@ -308,13 +255,18 @@ class PluginRecord:
             "ErrorCount": self.errors_total,
             "Calls": self.calls,
             "TimeMs": round(self.seconds * 1000, 3),
-            "Outstanding": self.threads.outstanding if self.threads else 0,
+            "Outstanding": self.threads.outstanding,
             "LeftAlone": {
                 hook: round(breaker.open_until - now, 1)
                 for hook, breaker in self.breakers.items()
-                if breaker.is_open(now)
+                if not breaker.allows(now)
             },
         }
+
+
+def _is_async(function: Any) -> bool:
+    method = getattr(function, "__call__", None)  # noqa: B004 - gets the method itself
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(method)
 
 
 def _own_traceback(error: BaseException) -> _ExcInfo | None:

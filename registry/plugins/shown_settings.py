@@ -42,8 +42,7 @@ _PARAMETER = re.compile(r"(?<=[?&])([^=&#\s]+)=([^&#\s]+)")
 
 def shown_settings(settings: msgspec.Struct) -> dict[str, Any]:
     """The fields as JSON data, with the names that they have in the configuration."""
-    shown: dict[str, Any] = _struct(settings, 0)
-    return shown
+    return _struct(settings, 0)
 
 
 def shown_unread(settings: object) -> Any:

@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
@@ -37,18 +38,14 @@ class PluginThreads:
     def __init__(self, name: str) -> None:
         self.name = name
         self._lock = threading.Lock()
-        self._outstanding = 0
-        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
+        #: The number of calls that have not ended, including those whose caller stopped waiting.
+        self.outstanding = 0
+        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._workers = 0
         self._idle = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._loop_thread: threading.Thread | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
-
-    @property
-    def outstanding(self) -> int:
-        """The number of calls that have not ended, including those whose caller stopped waiting."""
-        return self._outstanding
 
     def submit(self, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
         """Run a function in a worker thread. Raises `Overloaded` if too many calls are open."""
@@ -61,7 +58,7 @@ class PluginThreads:
                 self._workers += 1
                 name = f"plugin-{self.name}-{self._workers}"
                 threading.Thread(target=self._work, name=name, daemon=True).start()
-        self._jobs.put(_Job(future, function, arguments))
+        self._jobs.put(partial(_run, future, function, arguments))
         return future
 
     def submit_async(self, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
@@ -78,15 +75,12 @@ class PluginThreads:
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
             task.add_done_callback(lambda task: self._hand_over(task, future))
-            future.add_done_callback(cancel_in_loop(task))
+            future.add_done_callback(lambda _: pass_on_cancellation(task))
 
-        def cancel_in_loop(task: asyncio.Task[Any]) -> Callable[[Future[Any]], None]:
-            def cancel(future: Future[Any]) -> None:
-                if future.cancelled():
-                    with suppress(RuntimeError):  # the loop is closed
-                        loop.call_soon_threadsafe(task.cancel)
-
-            return cancel
+        def pass_on_cancellation(task: asyncio.Task[Any]) -> None:
+            if future.cancelled():
+                with suppress(RuntimeError):  # the loop is closed
+                    loop.call_soon_threadsafe(task.cancel)
 
         loop.call_soon_threadsafe(start)
         return future
@@ -123,15 +117,15 @@ class PluginThreads:
 
     def _admit(self) -> None:
         with self._lock:
-            if self._outstanding >= OUTSTANDING_MAX:
+            if self.outstanding >= OUTSTANDING_MAX:
                 raise Overloaded(
-                    f"plugin {self.name} has {self._outstanding} calls that have not ended"
+                    f"plugin {self.name} has {self.outstanding} calls that have not ended"
                 )
-            self._outstanding += 1
+            self.outstanding += 1
 
     def _ended(self) -> None:
         with self._lock:
-            self._outstanding -= 1
+            self.outstanding -= 1
 
     def _hand_over(self, task: asyncio.Task[Any], future: Future[Any]) -> None:
         self._ended()
@@ -146,7 +140,7 @@ class PluginThreads:
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
-            job.run()
+            job()
             self._ended()
             with self._lock:
                 self._idle += 1
@@ -158,23 +152,15 @@ class PluginThreads:
             loop.run_forever()
 
 
-class _Job:
-    __slots__ = ("arguments", "function", "future")
-
-    def __init__(
-        self, future: Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]
-    ) -> None:
-        self.future, self.function, self.arguments = future, function, arguments
-
-    def run(self) -> None:
-        if not self.future.set_running_or_notify_cancel():
-            return
-        try:
-            result = self.function(*self.arguments)
-        except BaseException as problem:
-            self.future.set_exception(problem)
-        else:
-            self.future.set_result(result)
+def _run(future: Future[Any], function: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+    if not future.set_running_or_notify_cancel():
+        return
+    try:
+        result = function(*arguments)
+    except BaseException as problem:
+        future.set_exception(problem)
+    else:
+        future.set_result(result)
 
 
 async def _awaited(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:

@@ -20,7 +20,7 @@ from registry.plugins.record import (
     Breaker,
     PluginRecord,
 )
-from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
+from registry.plugins.threads import OUTSTANDING_MAX
 
 HOOK = "registry_something"
 
@@ -36,9 +36,9 @@ class Counted:
 
 @pytest.fixture
 def record() -> Iterator[PluginRecord]:
-    threads = PluginThreads("mine")
-    yield PluginRecord("mine", "test", threads=threads, counters=Counted())
-    threads.close()
+    made = PluginRecord("mine", "test", counters=Counted())
+    yield made
+    made.threads.close()
 
 
 def fail() -> None:
