@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from functools import lru_cache
 from typing import TypeAlias
 
 from registry.errors import RemoteProtocolError
@@ -11,6 +12,7 @@ from registry.errors import RemoteProtocolError
 Address: TypeAlias = tuple[str, int]
 
 
+@lru_cache(maxsize=4096)
 def pack_ip(text: str) -> bytes:
     """Return 4 bytes for IPv4, also if it is written as IPv6. Raises `ValueError`."""
     address = ipaddress.ip_address(text)
@@ -19,6 +21,7 @@ def pack_ip(text: str) -> bytes:
     return address.packed
 
 
+@lru_cache(maxsize=4096)
 def unpack_ip(raw: bytes) -> str:
     """Return the address as text, IPv4-mapped IPv6 as IPv4. Raises `RemoteProtocolError`."""
     try:

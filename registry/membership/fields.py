@@ -1,7 +1,17 @@
-"""The msgpack dialect of the gossip protocol, and a strict reader for its maps.
+"""The msgpack dialect of the gossip protocol, and the codec that derives maps from structs.
 
 The protocol is older than msgpack's distinction between text and bytes, and sends both as "raw". So
 values are decoded to bytes, and become text only in fields that are known to hold text.
+
+A message is a struct, and its annotations are its only description:
+
+    class Nack(msgspec.Struct, frozen=True):
+        seq_no: Uint32                              # {"SeqNo": 7}
+
+The key of a field is its name in PascalCase, unless `msgspec.field(name=…)` gives another. Its type
+selects a `WireType`. The order of the fields matters, because some senders encode a struct as an
+array. Received values are not trusted: a wrong type, range or length raises `RemoteProtocolError`.
+Missing fields are zero, unknown ones ignored.
 
 Source: gossip.md, section 3.
 """
@@ -9,9 +19,11 @@ Source: gossip.md, section 3.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from functools import cache
+from typing import Annotated, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
+import msgspec
 
 from registry.errors import RemoteProtocolError
 
@@ -20,6 +32,8 @@ MESSAGE_BYTES_MAX = 10 << 20
 
 #: How many bytes the decoder gets at a time, as it copies whatever it gets.
 _PIECE_BYTES = 64 << 10
+
+_T = TypeVar("_T", bound=msgspec.Struct)
 
 
 def pack(value: Any) -> bytes:
@@ -100,123 +114,179 @@ def unpack_prefix(data: bytes) -> tuple[Any, int]:
     return values.next(), values.position
 
 
-class MsgpackMap:
-    """A decoded map. Missing fields are zero; a wrong type raises `RemoteProtocolError`.
+class WireType(NamedTuple):
+    """How one field is received and sent."""
 
-    Some senders encode a struct as an array of its fields, which are then in `order`.
-    """
+    #: Validates and converts a received value, which is None if missing. Gets the key first.
+    read: Callable[..., Any]
+    write: Callable[[Any], Any] | None = None
+    #: For an address: the key of its port. `read` gets the port as third argument.
+    port_key: bytes = b""
+    omits_empty: bool = False
 
-    def __init__(self, value: Any, order: Sequence[str] = ()) -> None:
-        if value is None:
-            value = {}
-        elif isinstance(value, list) and len(value) <= len(order):
-            value = dict(zip((name.encode() for name in order), value, strict=False))
-        if not isinstance(value, dict):
-            raise RemoteProtocolError(f"a map was expected, not {type(value).__name__}")
-        self._values = value
 
-    def any(self, name: str) -> Any:
-        return self._values.get(name.encode())
+class MapCodec(Generic[_T]):
+    """Converts one type of struct to a map and back. `given` overrides the annotations."""
 
-    def uint(self, name: str, bits: int = 64) -> int:
-        return self._integer(name, 0, (1 << bits) - 1)
+    def __init__(self, kind: type[_T], **given: WireType) -> None:
+        self._kind = kind
+        self._fields: list[tuple[str, str, bytes, WireType]] = []
+        self._order: list[bytes] = []
+        for each in msgspec.structs.fields(kind):
+            # A field that is `Annotated[…, None]` is not in the map.
+            if wire := given.get(each.name) or _PLAIN.get(each.type) or each.type.__metadata__[0]:
+                name = "".join(word[0].upper() + word[1:] for word in each.encode_name.split("_"))
+                key = name.encode()
+                self._fields.append((each.name, name, key, wire))
+                self._order += [key, wire.port_key] if wire.port_key else [key]
 
-    def int64(self, name: str) -> int:
-        return self._integer(name, -(1 << 63), (1 << 63) - 1)
+    def read(self, value: Any) -> _T:
+        get = read_map(value, self._order).get
+        values = [
+            read(name, get(key), get(port_key)) if port_key else read(name, get(key))
+            for _, name, key, (read, _, port_key, _) in self._fields
+        ]
+        return self._kind(*values)
 
-    def flag(self, name: str) -> bool:
-        value = self.any(name)
-        if value is not None and not isinstance(value, bool):
-            raise _type_error(name, "a boolean")
-        return bool(value)
+    def write(self, struct: _T) -> dict[bytes, Any]:
+        """Return the map with its keys in byte order, as the real agents send it."""
+        entries = {}
+        for attribute, _, key, (_, write, port_key, omits_empty) in self._fields:
+            value = getattr(struct, attribute)
+            if omits_empty and not value:
+                continue
+            if port_key:
+                value, entries[port_key] = value
+            entries[key] = write(value) if write else value
+        return dict(sorted(entries.items()))
 
-    def raw(self, name: str) -> bytes | None:
-        value = self.any(name)
-        if value is not None and not isinstance(value, bytes):
-            raise _type_error(name, "bytes")
+
+_codec_of: Callable[[Any], MapCodec[Any]] = cache(MapCodec)
+
+
+def from_map(kind: type[_T], value: Any) -> _T:
+    """Return the struct in a received value. Raises `RemoteProtocolError`."""
+    struct: _T = _codec_of(kind).read(value)
+    return struct
+
+
+def to_map(struct: msgspec.Struct) -> dict[bytes, Any]:
+    return _codec_of(type(struct)).write(struct)
+
+
+def read_map(value: Any, order: Sequence[bytes] = ()) -> dict[bytes, Any]:
+    """Return the entries of a map, or of an array whose items have the keys in `order`."""
+    if isinstance(value, dict):
         return value
-
-    def text(self, name: str) -> str:
-        return _text(name, self.raw(name) or b"")
-
-    def number(self, name: str) -> float:
-        value = self.any(name)
-        return 0.0 if value is None else _number(name, value)
-
-    def items(self, name: str, most: int) -> list[Any]:
-        value = self.any(name)
-        if value is None:
-            return []
-        if not isinstance(value, list) or len(value) > most:
-            raise _type_error(name, f"a list of at most {most}")
-        return value
-
-    def raws(self, name: str, most: int) -> list[bytes]:
-        items = self.items(name, most)
-        if not all(isinstance(item, bytes) for item in items):
-            raise _type_error(name, "a list of bytes")
-        return items
-
-    def texts(self, name: str, most: int) -> list[str]:
-        return [_text(name, item) for item in self.raws(name, most)]
-
-    def numbers(self, name: str, most: int) -> list[float]:
-        return [_number(name, item) for item in self.items(name, most)]
-
-    def text_map(self, name: str, most: int) -> dict[str, str]:
-        return {
-            _text(name, key): _text(name, value)
-            for key, value in self._map(name, most).items()
-            if isinstance(value, bytes) or _raise_type_error(name, "a map of texts")
-        }
-
-    def times(self, name: str, most: int) -> dict[str, int]:
-        """A map from names to Lamport times."""
-        return {
-            _text(name, key): value
-            for key, value in self._map(name, most).items()
-            if _is_time(value) or _raise_type_error(name, "a map of times")
-        }
-
-    def _map(self, name: str, most: int) -> dict[bytes, Any]:
-        value = self.any(name)
-        if value is None:
-            return {}
-        if not isinstance(value, dict) or len(value) > most:
-            raise _type_error(name, f"a map of at most {most}")
-        if not all(isinstance(key, bytes) for key in value):
-            raise _type_error(name, "a map with names as keys")
-        return value
-
-    def _integer(self, name: str, least: int, most: int) -> int:
-        value = self.any(name)
-        if value is None:
-            return 0
-        if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
-            raise _type_error(name, f"an integer of {least} to {most}")
-        return value
+    if value is None or (isinstance(value, list) and len(value) <= len(order)):
+        return dict(zip(order, value or (), strict=False))
+    raise RemoteProtocolError(f"a map was expected, not {type(value).__name__}")
 
 
-def _is_time(value: Any) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 1 << 64
+def read_flag(name: str, value: Any) -> bool:
+    if value is not None and not isinstance(value, bool):
+        raise _type_error(name, "a boolean")
+    return bool(value)
 
 
-def _text(name: str, value: bytes) -> str:
+def read_bytes(name: str, value: Any) -> bytes:
+    if value is not None and not isinstance(value, bytes):
+        raise _type_error(name, "bytes")
+    return value or b""
+
+
+def read_text(name: str, value: Any) -> str:
     try:
-        return value.decode()
+        return read_bytes(name, value).decode()
     except UnicodeDecodeError as problem:
         raise RemoteProtocolError(f"{name} is not text: {problem}") from problem
 
 
-def _number(name: str, value: Any) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float):
+def read_number(name: str, value: Any) -> float:
+    if type(value) not in (int, float):
         raise _type_error(name, "a number")
     return float(value)
+
+
+def read_list(name: str, value: Any, most: int) -> list[Any]:
+    if value is not None and not (isinstance(value, list) and len(value) <= most):
+        raise _type_error(name, f"a list of at most {most}")
+    return value or []
+
+
+def integer(least: int, most: int) -> WireType:
+    def read(name: str, value: Any) -> int:
+        if value is not None and not (type(value) is int and least <= value <= most):
+            raise _type_error(name, f"an integer of {least} to {most}")
+        return value or 0
+
+    return WireType(read)
+
+
+def raw_list(read_item: Callable[[str, Any], Any], most: int) -> WireType:
+    """A list of texts or of bytes."""
+
+    def read(name: str, value: Any) -> tuple[Any, ...]:
+        items = read_list(name, value, most)
+        if not all(isinstance(item, bytes) for item in items):
+            raise _type_error(name, "a list of bytes")
+        return tuple(read_item(name, item) for item in items)
+
+    return WireType(read)
+
+
+def struct_list(kind: type[msgspec.Struct], most: int, *, skips_nil: bool = False) -> WireType:
+    def read(name: str, value: Any) -> tuple[Any, ...]:
+        items = read_list(name, value, most)
+        return tuple(from_map(kind, item) for item in items if item is not None or not skips_nil)
+
+    return WireType(read, lambda structs: [to_map(struct) for struct in structs])
+
+
+def read_texts_by_name(name: str, value: Any, most: int) -> dict[str, str]:
+    entries = _read_by_name(name, value, most)
+    if not all(isinstance(item, bytes) for item in entries.values()):
+        raise _type_error(name, "a map of texts")
+    return {key: read_text(name, item) for key, item in entries.items()}
+
+
+def read_times_by_name(name: str, value: Any, most: int) -> dict[str, int]:
+    entries = _read_by_name(name, value, most)
+    if not all(type(item) is int and 0 <= item < 1 << 64 for item in entries.values()):
+        raise _type_error(name, "a map of times")
+    return entries
+
+
+def _read_by_name(name: str, value: Any, most: int) -> dict[str, Any]:
+    if value is None:
+        return {}
+    if not isinstance(value, dict) or len(value) > most:
+        raise _type_error(name, f"a map of at most {most}")
+    if not all(isinstance(key, bytes) for key in value):
+        raise _type_error(name, "a map with names as keys")
+    return {read_text(name, key): item for key, item in value.items()}
 
 
 def _type_error(name: str, wanted: str) -> RemoteProtocolError:
     return RemoteProtocolError(f"{name} must be {wanted}")
 
 
-def _raise_type_error(name: str, wanted: str) -> bool:
-    raise _type_error(name, wanted)
+def nil_if_empty(value: Any) -> Any:
+    return value or None
+
+
+UINT8, UINT16, UINT32, UINT64 = (integer(0, (1 << bits) - 1) for bits in (8, 16, 32, 64))
+Uint8: TypeAlias = Annotated[int, UINT8]
+Uint16: TypeAlias = Annotated[int, UINT16]
+Uint32: TypeAlias = Annotated[int, UINT32]
+Int64: TypeAlias = Annotated[int, integer(-(1 << 63), (1 << 63) - 1)]
+
+#: The wire types of fields that are not `Annotated`.
+_PLAIN: dict[Any, WireType] = {
+    int: UINT64,
+    bool: WireType(read_flag),
+    str: WireType(read_text),
+    bytes: WireType(read_bytes),
+    bytes | None: WireType(lambda name, value: None if value is None else read_bytes(name, value)),
+    float: WireType(lambda name, value: 0.0 if value is None else read_number(name, value), float),
+}

@@ -27,65 +27,16 @@ Source: gossip.md, sections 2 to 7.
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
 from registry.membership.addresses import Address
+from registry.membership.swim.wire import SwimNode
 
 #: Streams that a node serves at a time. More are closed without an answer (2.7).
 STREAMS_MAX = 128
-
-#: The longest possible datagram. The configuration limits what this node sends (2.8).
-DATAGRAM_BYTES_MAX = 65_535
-
-#: The longest `meta` of a node (2.8).
-META_BYTES_MAX = 512
-
-
-class NodeState(enum.IntEnum):
-    """The states of a node in the SWIM layer. Push/pull sends these numbers."""
-
-    ALIVE = 0
-    SUSPECT = 1
-    DEAD = 2
-    LEFT = 3
-
-
-class Versions(msgspec.Struct, frozen=True, gc=False):
-    """The six bytes of `Vsn`: the versions of both protocols that a node uses and understands."""
-
-    protocol_min: int = 1
-    protocol_max: int = 5
-    protocol_current: int = 2
-    delegate_min: int = 2
-    delegate_max: int = 5
-    delegate_current: int = 4
-
-    def pack(self) -> bytes:
-        return bytes(
-            (
-                self.protocol_min,
-                self.protocol_max,
-                self.protocol_current,
-                self.delegate_min,
-                self.delegate_max,
-                self.delegate_current,
-            )
-        )
-
-
-class SwimNode(msgspec.Struct, frozen=True, gc=False):
-    """A node as the SWIM layer knows it at one moment. `meta` holds Serf's tags, encoded."""
-
-    name: str
-    address: Address
-    meta: bytes = b""
-    incarnation: int = 0
-    state: NodeState = NodeState.ALIVE
-    versions: Versions = Versions()
 
 
 class Recipient(msgspec.Struct, frozen=True):

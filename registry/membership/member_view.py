@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from registry.errors import RemoteProtocolError
-from registry.membership.interfaces import NodeState, SwimNode
 from registry.membership.serf.messages import decode_tags
+from registry.membership.swim.wire import NodeState, SwimNode
 from registry.values.members import Member, MemberStatus
 
 #: The status of a node in the merge rules. In the member table, intents decide the status.

@@ -21,9 +21,16 @@ from functools import partial
 import pytest
 
 from registry.membership.fields import pack
-from registry.membership.interfaces import NodeState, SwimNode, Versions
 from registry.membership.swim import lzw
-from registry.membership.swim.wire import NODES_MAX, MessageType, PushPull, encode_push_pull
+from registry.membership.swim.wire import (
+    NODES_MAX,
+    MessageType,
+    NodeState,
+    PushPull,
+    SwimNode,
+    Versions,
+    encode_push_pull,
+)
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvSet

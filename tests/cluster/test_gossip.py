@@ -26,7 +26,6 @@ from registry.errors import (
 )
 from registry.membership.agent_tags import AgentTags
 from registry.membership.fields import pack
-from registry.membership.interfaces import NodeState, SwimNode, Versions
 from registry.membership.merge_rules import LanRules
 from registry.membership.profiles import CONSUL_DEV
 from registry.membership.serf.filters import NodeFilter
@@ -42,7 +41,15 @@ from registry.membership.shell import GossipPool
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import PLAIN_REFUSED, Envelope
 from registry.membership.swim.stream_reading import read_stream
-from registry.membership.swim.wire import ErrorReply, MessageType, PushPull, encode_push_pull
+from registry.membership.swim.wire import (
+    ErrorReply,
+    MessageType,
+    NodeState,
+    PushPull,
+    SwimNode,
+    Versions,
+    encode_push_pull,
+)
 from registry.state.regexp import compile_pattern
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus

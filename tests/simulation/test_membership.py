@@ -15,8 +15,8 @@ from functools import partial
 import msgspec
 import pytest
 
-from registry.membership.interfaces import NodeState
 from registry.membership.swim.config import SwimConfig
+from registry.membership.swim.wire import NodeState
 from registry.values.members import MemberStatus
 from support.swim import SimulatedNode, SwimPool
 

@@ -17,7 +17,6 @@ import msgspec
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import LogNotice
-from registry.membership.interfaces import SwimNode as SwimNode
 from registry.membership.merge_rules import OpenRules
 from registry.membership.serf import key_queries
 from registry.membership.serf.config import SerfConfig
@@ -40,6 +39,7 @@ from registry.membership.serf.values import (
     UserEvent,
 )
 from registry.membership.swim.crypto import Keyring
+from registry.membership.swim.wire import SwimNode
 from registry.values.members import Member
 
 GOSSIP_INTERVAL_MS = 200

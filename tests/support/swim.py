@@ -15,15 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from registry.membership.addresses import Address
-from registry.membership.interfaces import (
-    ANYBODY,
-    NodeState,
-    OpenStream,
-    Recipient,
-    SendPacket,
-    SwimNode,
-    SwimOutput,
-)
+from registry.membership.interfaces import ANYBODY, OpenStream, Recipient, SendPacket, SwimOutput
 from registry.membership.merge_rules import OpenRules
 from registry.membership.pool_core import PoolCore, PoolOutput
 from registry.membership.serf.config import SerfConfig
@@ -33,6 +25,7 @@ from registry.membership.serf.member_table import MemberTable
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
+from registry.membership.swim.wire import NodeState, SwimNode
 from registry.state.regexp import compile_pattern
 
 

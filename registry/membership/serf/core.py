@@ -21,7 +21,7 @@ from typing import Any
 
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import unpack_ip
-from registry.membership.interfaces import ANYBODY, Recipient, SwimNode
+from registry.membership.interfaces import ANYBODY, Recipient
 from registry.membership.member_view import member_of
 from registry.membership.merge_rules import MergeRules
 from registry.membership.serf.context import MemberPhase, SerfContext
@@ -50,6 +50,7 @@ from registry.membership.serf.snapshot import SnapshotLog, SnapshotState, Snapsh
 from registry.membership.serf.state_exchange import StateExchange
 from registry.membership.serf.values import MemberEvent, QueryEvent, SerfOutput
 from registry.membership.swim.conflict_notes import ConflictNotes
+from registry.membership.swim.wire import SwimNode
 from registry.values.coordinates import Coordinate
 from registry.values.members import Member, MemberStatus
 
@@ -276,7 +277,9 @@ class SerfCore:
             self._outboxes.queries.add(data)
 
     def _on_relay(self, relay: RelayMessage, data: bytes) -> None:
-        self._context.lower.send_user((unpack_ip(relay.address), relay.port), relay.inner)
+        self._context.lower.send_user(
+            (unpack_ip(relay.dest_addr.ip), relay.dest_addr.port), relay.inner
+        )
 
     # Joining and leaving.
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from registry.errors import TooLarge
 from registry.membership.serf.config import USER_EVENT_BYTES_CEILING
 from registry.membership.serf.context import SerfContext
-from registry.membership.serf.events import BufferedEvent, EventBuffer, EventSlot
+from registry.membership.serf.events import EventBuffer
 from registry.membership.serf.journal import Journal
-from registry.membership.serf.messages import UserEventMessage, encode
+from registry.membership.serf.messages import BufferedEvent, EventSlot, UserEventMessage, encode
 from registry.membership.serf.outbox import Outbox
 from registry.membership.serf.values import UserEvent
 

@@ -9,24 +9,11 @@ Source: gossip.md, section 8.4 and 8.6.
 
 from __future__ import annotations
 
-import msgspec
-
 from registry.membership.serf.clocks import LamportClock
+from registry.membership.serf.messages import BufferedEvent, EventSlot
 
 #: Events with one Lamport time. Usually a few, sent at once by different members; more are dropped.
 EVENTS_PER_SLOT_MAX = 256
-
-
-class BufferedEvent(msgspec.Struct, frozen=True):
-    name: str
-    payload: bytes | None = None
-
-
-class EventSlot(msgspec.Struct, frozen=True):
-    """All events of one Lamport time."""
-
-    l_time: int
-    events: tuple[BufferedEvent, ...]
 
 
 class EventBuffer:

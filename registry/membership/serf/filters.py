@@ -15,7 +15,7 @@ from typing import Protocol, TypeAlias
 import msgspec
 
 from registry.errors import RemoteProtocolError
-from registry.membership.fields import MsgpackMap, pack, unpack_prefix
+from registry.membership.fields import from_map, pack, raw_list, read_text, to_map, unpack_prefix
 
 _NODES, _TAG = 0, 1
 
@@ -40,7 +40,7 @@ class NodeFilter(msgspec.Struct, frozen=True):
 
 class TagFilter(msgspec.Struct, frozen=True):
     tag: str
-    expression: str
+    expression: str = msgspec.field(name="Expr")
 
 
 Filter: TypeAlias = NodeFilter | TagFilter
@@ -49,17 +49,16 @@ Filter: TypeAlias = NodeFilter | TagFilter
 def encode_filter(filter_: Filter) -> bytes:
     if isinstance(filter_, NodeFilter):
         return bytes([_NODES]) + pack(list(filter_.names))
-    return bytes([_TAG]) + pack({"Expr": filter_.expression, "Tag": filter_.tag})
+    return bytes([_TAG]) + pack(to_map(filter_))
 
 
 def decode_filter(data: bytes) -> Filter:
     """Raises `RemoteProtocolError`."""
     value, _ = unpack_prefix(data[1:])
     if data[0] == _NODES:
-        return NodeFilter(tuple(MsgpackMap({b"names": value}).texts("names", _NAMES_MAX)))
+        return NodeFilter(raw_list(read_text, _NAMES_MAX).read("names", value))
     if data[0] == _TAG:
-        fields = MsgpackMap(value, ("Tag", "Expr"))
-        return TagFilter(fields.text("Tag"), fields.text("Expr"))
+        return from_map(TagFilter, value)
     raise RemoteProtocolError(f"no such type of filter: {data[0]}")
 
 

@@ -26,6 +26,7 @@ from registry.membership.serf.messages import (
     QueryMessage,
     QueryResponse,
     RelayMessage,
+    RelayTarget,
     encode,
     encode_unknown_member,
 )
@@ -212,7 +213,7 @@ class QueryHandling:
     def _relay(self, event: QueryEvent, inner: bytes) -> None:
         context = self._context
         host, port = event.reply_to
-        frame = encode(RelayMessage(pack_ip(host), port, event.source, inner))
+        frame = encode(RelayMessage(RelayTarget(pack_ip(host), port), event.source, inner))
         if len(frame) > context.config.response_bytes_max:
             context.note(f"an answer is too long to be relayed: query={event.name}")
             return

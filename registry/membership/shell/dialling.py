@@ -14,7 +14,7 @@ from contextlib import suppress
 from registry.membership.addresses import Address
 from registry.membership.interfaces import OpenStream
 from registry.membership.shell.long_streams import seal
-from registry.membership.swim.stream_buffer import StreamBuffer
+from registry.membership.swim.stream_reading import StreamBuffer
 
 _CHUNK_BYTES = 64 << 10
 

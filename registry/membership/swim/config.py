@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.membership.interfaces import Versions
+from registry.membership.swim.wire import Versions
 from registry.values.durations import SECOND_MS
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections import Counter
 
 from registry.membership.addresses import Address, format_address
-from registry.membership.interfaces import SwimNode
 from registry.membership.serf.context import SerfContext
+from registry.membership.swim.wire import SwimNode
 
 #: Conflicts that are counted separately. Forged addresses must not fill the memory either.
 _CONFLICTS_MAX = 256

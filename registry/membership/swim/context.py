@@ -12,7 +12,6 @@ from registry.membership.interfaces import (
     Delegate,
     LeaveSent,
     LogNotice,
-    NodeState,
     OpenStream,
     Recipient,
     SendPacket,
@@ -30,7 +29,7 @@ from registry.membership.swim.packets import (
     Envelope,
 )
 from registry.membership.swim.stream_reading import StreamResult
-from registry.membership.swim.wire import Encodable, encode, encode_user
+from registry.membership.swim.wire import Encodable, NodeState, encode, encode_user
 
 #: Nodes with at least this maximum protocol version understand a CRC around packets.
 _CRC_SINCE = 5

@@ -22,14 +22,7 @@ from typing import Any
 
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import Address
-from registry.membership.interfaces import (
-    META_BYTES_MAX,
-    Delegate,
-    StreamContent,
-    StreamSteps,
-    SwimNode,
-    SwimOutput,
-)
+from registry.membership.interfaces import Delegate, StreamContent, StreamSteps, SwimOutput
 from registry.membership.swim.awareness import Awareness
 from registry.membership.swim.broadcast import TransmitQueue
 from registry.membership.swim.config import SwimConfig
@@ -43,6 +36,7 @@ from registry.membership.swim.probe import Prober
 from registry.membership.swim.relay import Relays
 from registry.membership.swim.stream_reading import StreamResult, read_stream
 from registry.membership.swim.wire import (
+    META_BYTES_MAX,
     Ack,
     Alive,
     Dead,
@@ -50,6 +44,7 @@ from registry.membership.swim.wire import (
     Nack,
     Ping,
     Suspect,
+    SwimNode,
     UserMessage,
     decode_packet_message,
     encode,

@@ -24,15 +24,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
-from registry.membership.interfaces import (
-    JoinFinished,
-    JoinUnconfirmed,
-    NodeState,
-    StreamContent,
-    StreamSteps,
-    SwimNode,
-    Versions,
-)
+from registry.membership.interfaces import JoinFinished, JoinUnconfirmed, StreamContent, StreamSteps
 from registry.membership.swim.context import SwimContext
 from registry.membership.swim.packets import OuterLayerError
 from registry.membership.swim.precedence import Precedence
@@ -42,10 +34,13 @@ from registry.membership.swim.wire import (
     Alive,
     Dead,
     ErrorReply,
+    NodeState,
     Ping,
     PushPull,
     Suspect,
+    SwimNode,
     UserMessage,
+    Versions,
     encode,
     encode_push_pull,
 )

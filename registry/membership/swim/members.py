@@ -20,9 +20,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from registry.membership.addresses import Address
-from registry.membership.interfaces import NodeState, SwimNode, Versions
 from registry.membership.swim.suspicion import Suspicion
-from registry.membership.swim.wire import Alive
+from registry.membership.swim.wire import Alive, NodeState, SwimNode, Versions
 
 
 @dataclass(slots=True, eq=False)

@@ -15,8 +15,10 @@ import struct
 import zlib
 from collections.abc import Iterator, Sequence
 
+import msgspec
+
 from registry.errors import RemoteProtocolError
-from registry.membership.fields import MsgpackMap, pack, unpack_prefix
+from registry.membership.fields import from_map, pack, to_map, unpack_prefix
 from registry.membership.swim import crypto, lzw
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.wire import STREAM_BYTES_MAX, MessageType
@@ -42,6 +44,11 @@ PLAIN_REFUSED = "Encryption is configured but remote state is not encrypted"
 ENCRYPTED_REFUSED = "Remote state is encrypted and encryption is not configured"
 
 
+class _Compressed(msgspec.Struct, frozen=True):
+    algo: int  # 0: LZW
+    buf: bytes
+
+
 def compound(parts: Sequence[bytes]) -> bytes:
     """Pack several messages into one."""
     assert 0 < len(parts) <= COMPOUND_PARTS_MAX, "more parts are unreadable for peers"
@@ -51,7 +58,7 @@ def compound(parts: Sequence[bytes]) -> bytes:
 
 def compress(message: bytes, *, leading_clear: bool = True) -> bytes:
     code = lzw.encode(message, leading_clear=leading_clear)
-    return bytes([MessageType.COMPRESS]) + pack({"Algo": 0, "Buf": code})
+    return bytes([MessageType.COMPRESS]) + pack(to_map(_Compressed(0, code)))
 
 
 def add_crc(message: bytes) -> bytes:
@@ -115,7 +122,7 @@ class Envelope:
         """Return the messages of a datagram. Reading them may raise `RemoteProtocolError`."""
         data = self._decrypt_packet(data)
         if data[:1] == bytes([MessageType.CRC]):
-            data = _check_crc(data)
+            data = _remove_crc(data)
         return _unwrap(data, _NESTING_MAX, _ByteBudget(_PACKET_WORK_BYTES_MAX))
 
     def _decrypt_packet(self, data: bytes) -> bytes:
@@ -213,17 +220,16 @@ def _parts(data: bytes) -> Iterator[bytes]:
 
 
 def _decompress(data: bytes, bytes_max: int) -> bytes:
-    value, _ = unpack_prefix(data[1:])
-    fields = MsgpackMap(value, ("Algo", "Buf"))
-    if fields.uint("Algo") != 0:
+    compressed = from_map(_Compressed, unpack_prefix(data[1:])[0])
+    if compressed.algo != 0:
         raise RemoteProtocolError("unknown compression")
-    packed = fields.raw("Buf") or b""
+    packed = compressed.buf
     if len(packed) > _COMPRESSED_BYTES_MAX:
         raise RemoteProtocolError(f"compressed data of {len(packed)} bytes")
     return lzw.decode(packed, min(bytes_max, _RATIO_MAX * len(packed) + _PACKET_DECODED_BYTES_MAX))
 
 
-def _check_crc(data: bytes) -> bytes:
+def _remove_crc(data: bytes) -> bytes:
     if len(data) < 5 or struct.unpack_from(">I", data, 1)[0] != zlib.crc32(data[5:]):
         raise RemoteProtocolError("checksum mismatch")
     return data[5:]

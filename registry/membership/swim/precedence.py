@@ -22,12 +22,21 @@ import heapq
 import itertools
 from collections.abc import Callable
 
-from registry.membership.interfaces import LeaveSent, NodeState, SwimNode
+from registry.membership.interfaces import LeaveSent
 from registry.membership.swim.broadcast import Broadcast
 from registry.membership.swim.context import SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.suspicion import Suspicion, SuspicionLimits
-from registry.membership.swim.wire import NODES_MAX, Alive, Dead, Encodable, Suspect, encode
+from registry.membership.swim.wire import (
+    NODES_MAX,
+    Alive,
+    Dead,
+    Encodable,
+    NodeState,
+    Suspect,
+    SwimNode,
+    encode,
+)
 
 _INCARNATIONS = 1 << 32
 

@@ -34,7 +34,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from registry.errors import RemoteProtocolError
-from registry.membership.interfaces import NodeState
 from registry.membership.swim.context import SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.precedence import Precedence
@@ -42,6 +41,7 @@ from registry.membership.swim.stream_reading import NoReply, StreamResult
 from registry.membership.swim.wire import (
     Ack,
     IndirectPing,
+    NodeState,
     Ping,
     Suspect,
     encode,

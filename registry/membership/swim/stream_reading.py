@@ -1,15 +1,110 @@
-"""Decodes the messages on streams. A long push/pull takes seconds.
+"""Reads the message on a stream: finds its end, and decodes it.
 
-Decoding needs only the keys and no other state of the core, so the shell may do it in a thread.
+A plain message does not start with its length:
+
+    encrypted   0a, length (4), payload
+    compressed  09, map
+    push/pull   06, header map, node maps and tail (the header has their number and length)
+    user        08, header map, bytes (the header has their number)
+    others      type, map
+
+Decoding a long push/pull takes seconds. It needs only the keys and no other state of the core, so
+the shell may do it in a thread.
+
+Source: gossip.md, sections 2.6, 2.7 and 7.
 """
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from collections.abc import Callable, Generator, Iterator
+from contextlib import suppress
+from typing import Any, TypeAlias
 
 from registry.errors import RemoteProtocolError
+from registry.membership.fields import Incomplete, ValueReader
 from registry.membership.swim.packets import Envelope
-from registry.membership.swim.wire import StreamMessage, decode_stream_message
+from registry.membership.swim.wire import (
+    STREAM_BYTES_MAX,
+    MessageType,
+    StreamMessage,
+    decode_stream_message,
+    push_pull_header,
+    user_length,
+)
+
+_ENCRYPT_HEADER_BYTES = 5
+_SINGLE_MAP = (MessageType.PING, MessageType.ACK, MessageType.COMPRESS, MessageType.ERROR)
+_PLAIN_TYPES = (*_SINGLE_MAP, MessageType.USER, MessageType.PUSH_PULL)
+
+
+class StreamBuffer:
+    """Collects the chunks of one message until it is complete."""
+
+    def __init__(self, bytes_max: int = STREAM_BYTES_MAX) -> None:
+        self._bytes_max = bytes_max
+        self._data = bytearray()
+        self._values = ValueReader(bytes_max=bytes_max)
+        # Yields None while more bytes are needed, and at the end the length of the message.
+        self._steps = self._measure()
+        self._length: int | None = None
+
+    def feed(self, chunk: bytes) -> bytes | None:
+        """Add received bytes. Returns the message once it is complete; later bytes are ignored.
+
+        Raises `RemoteProtocolError` if the data is not the start of a message, or is too long.
+        """
+        self._data += chunk
+        if len(self._data) > self._bytes_max + _ENCRYPT_HEADER_BYTES:
+            raise RemoteProtocolError(f"a message of more than {self._bytes_max} bytes")
+        if not chunk:
+            return None
+        if self._data[0] != MessageType.ENCRYPT:
+            # The type byte is not part of the msgpack values.
+            begins = len(self._data) == len(chunk)
+            self._values.feed(chunk[1:] if begins else chunk)
+        if self._length is None:
+            self._length = next(self._steps)
+        if self._length is None or len(self._data) < self._length:
+            return None
+        with memoryview(self._data) as view:
+            return bytes(view[: self._length])
+
+    def _measure(self) -> Iterator[int | None]:
+        message_type, values = self._data[0], self._values
+        if message_type == MessageType.ENCRYPT:
+            yield from self._measure_encrypted()
+            return
+        if message_type not in _PLAIN_TYPES:
+            raise RemoteProtocolError(f"message type {message_type} in a stream")
+        first = yield from _when_complete(values.next)
+        tail_bytes = 0
+        if message_type == MessageType.USER:
+            tail_bytes = user_length(first)
+        elif message_type == MessageType.PUSH_PULL:
+            header = push_pull_header(first)
+            tail_bytes = header.user_state_len
+            for _ in range(header.nodes):
+                yield from _when_complete(values.skip)
+        length = 1 + values.position + tail_bytes
+        if length > self._bytes_max:
+            raise RemoteProtocolError(f"a message of {length} bytes")
+        yield length
+
+    def _measure_encrypted(self) -> Iterator[int | None]:
+        while len(self._data) < _ENCRYPT_HEADER_BYTES:
+            yield None
+        length = int.from_bytes(self._data[1:_ENCRYPT_HEADER_BYTES], "big")
+        if length > self._bytes_max:
+            raise RemoteProtocolError(f"an encrypted message of {length} bytes")
+        yield _ENCRYPT_HEADER_BYTES + length
+
+
+def _when_complete(read: Callable[[], Any]) -> Generator[None, None, Any]:
+    """Return the result of `read`. Yields each time that it needs more bytes."""
+    while True:
+        with suppress(Incomplete):
+            return read()
+        yield
 
 
 class NoReply(RemoteProtocolError):

@@ -1,8 +1,7 @@
 """Messages of the SWIM layer: a type byte and a map each.
 
-`encode` and `decode` are inverse for all messages that a pool sends. The type and range of every
-received field are checked, and a violation raises `RemoteProtocolError`. Missing fields are zero,
-unknown ones ignored. Nil and empty bytes mean the same here, and are sent as nil.
+`encode` and `decode` are inverse for all messages that a pool sends. `registry.membership.fields`
+derives both from the structs. Nil and empty bytes mean the same here, and are sent as nil.
 
 Source: gossip.md, sections 2.1, 3 and 4.
 """
@@ -10,21 +9,37 @@ Source: gossip.md, sections 2.1, 3 and 4.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Annotated, Any, TypeAlias
 
 import msgspec
 
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address, pack_ip, unpack_ip
-from registry.membership.fields import MsgpackMap, ValueReader, pack, unpack_prefix
-from registry.membership.interfaces import META_BYTES_MAX, NodeState, SwimNode, Versions
+from registry.membership.fields import (
+    UINT16,
+    UINT64,
+    Uint32,
+    ValueReader,
+    WireType,
+    from_map,
+    nil_if_empty,
+    pack,
+    read_bytes,
+    read_text,
+    to_map,
+    unpack_prefix,
+)
 
 #: The limits of one push/pull: its nodes, and its length without the outer layers. This is several
 #: times the largest real pools, whose nodes take about 450 bytes each.
 NODES_MAX = 20_000
 STREAM_BYTES_MAX = 10 << 20
+
+
+#: The longest `meta` of a node (2.8).
+META_BYTES_MAX = 512
 
 
 class MessageType(enum.IntEnum):
@@ -44,55 +59,140 @@ class MessageType(enum.IntEnum):
     ERROR = 13
 
 
+class NodeState(enum.IntEnum):
+    """The states of a node in the SWIM layer. Push/pull sends these numbers."""
+
+    ALIVE = 0
+    SUSPECT = 1
+    DEAD = 2
+    LEFT = 3
+
+
+class Versions(msgspec.Struct, frozen=True, gc=False):
+    """The six bytes of `Vsn`: the versions of both protocols that a node uses and understands."""
+
+    protocol_min: int = 1
+    protocol_max: int = 5
+    protocol_current: int = 2
+    delegate_min: int = 2
+    delegate_max: int = 5
+    delegate_current: int = 4
+
+    def pack(self) -> bytes:
+        return bytes(msgspec.structs.astuple(self))
+
+
+# The types of fields.
+
+
+def _read_name(key: str, value: Any) -> str:
+    if not (name := read_text(key, value)):
+        raise RemoteProtocolError("a node without a name")
+    return name
+
+
+def _read_address(key: str, ip: Any, port: Any) -> Address:
+    return unpack_ip(read_bytes(key, ip)), UINT16.read("Port", port)
+
+
+def _read_source(key: str, ip: Any, port: Any) -> Address | None:
+    ip, port = read_bytes(key, ip), UINT16.read("SourcePort", port)
+    return (unpack_ip(ip), port) if ip and port else None
+
+
+def _read_meta(key: str, value: Any) -> bytes:
+    if len(meta := read_bytes(key, value)) > META_BYTES_MAX:
+        raise RemoteProtocolError(f"Meta of {len(meta)} bytes")
+    return meta
+
+
+def _read_state(key: str, value: Any) -> NodeState:
+    if (number := UINT64.read(key, value)) > NodeState.LEFT:
+        raise RemoteProtocolError(f"unknown node state {number}")
+    return NodeState(number)
+
+
+def _read_versions(key: str, value: Any) -> Versions:
+    return _versions(read_bytes(key, value))
+
+
+def _read_listed_versions(key: str, value: Any) -> Versions:
+    # If a node is too old to send versions, the whole merge will be refused because of it.
+    return _versions(read_bytes(key, value) or bytes(6))
+
+
+@lru_cache(maxsize=256)
+def _versions(raw: bytes) -> Versions:
+    # Other agents read these bytes without a check of the length, and crash if there are fewer.
+    if len(raw) != 6:
+        raise RemoteProtocolError(f"Vsn of {len(raw)} bytes")
+    return Versions(*raw)
+
+
+_Name: TypeAlias = Annotated[str, WireType(_read_name)]
+_Address: TypeAlias = Annotated[Address, WireType(_read_address, pack_ip, b"Port")]
+_Meta: TypeAlias = Annotated[bytes, WireType(_read_meta, nil_if_empty)]
+_Versions: TypeAlias = Annotated[Versions, WireType(_read_versions, Versions.pack)]
+_ListedVersions: TypeAlias = Annotated[Versions, WireType(_read_listed_versions, Versions.pack)]
+# An empty source is left out, as older agents do not know these fields.
+_Source: TypeAlias = Annotated[
+    Address | None, WireType(_read_source, pack_ip, b"SourcePort", omits_empty=True)
+]
+_SourceNode: TypeAlias = Annotated[str, WireType(read_text, omits_empty=True)]
+
+
+# The messages.
+
+
 class Ping(msgspec.Struct, frozen=True):
     """Asks `node` for an ack, sent to `source`, or to the packet's sender if there is no source."""
 
-    seq_no: int
+    seq_no: Uint32
     node: str
-    source: Address | None = None
-    source_node: str = ""
+    source: _Source = msgspec.field(default=None, name="SourceAddr")
+    source_node: _SourceNode = ""
 
 
 class IndirectPing(msgspec.Struct, frozen=True):
     """Asks the receiver to ping `node`, and with `wants_nack` to report if it does not answer."""
 
-    seq_no: int
-    target: Address
+    seq_no: Uint32
+    target: _Address
     node: str
-    wants_nack: bool = False
-    source: Address | None = None
-    source_node: str = ""
+    wants_nack: bool = msgspec.field(default=False, name="Nack")
+    source: _Source = msgspec.field(default=None, name="SourceAddr")
+    source_node: _SourceNode = ""
 
 
 class Ack(msgspec.Struct, frozen=True):
-    seq_no: int
-    payload: bytes = b""
+    seq_no: Uint32
+    payload: Annotated[bytes, WireType(read_bytes, nil_if_empty)] = b""
 
 
 class Nack(msgspec.Struct, frozen=True):
-    seq_no: int
+    seq_no: Uint32
 
 
 class Suspect(msgspec.Struct, frozen=True):
-    incarnation: int
+    incarnation: Uint32
     node: str
-    accuser: str
+    accuser: str = msgspec.field(name="From")
 
 
 class Alive(msgspec.Struct, frozen=True):
-    incarnation: int
-    node: str
-    address: Address
-    meta: bytes
-    versions: Versions
+    incarnation: Uint32
+    node: _Name
+    address: _Address = msgspec.field(name="Addr")
+    meta: _Meta
+    versions: _Versions = msgspec.field(name="Vsn")
 
 
 class Dead(msgspec.Struct, frozen=True):
     """`accuser` is the node itself if it left on purpose."""
 
-    incarnation: int
+    incarnation: Uint32
     node: str
-    accuser: str
+    accuser: str = msgspec.field(name="From")
 
 
 class ErrorReply(msgspec.Struct, frozen=True):
@@ -102,9 +202,20 @@ class ErrorReply(msgspec.Struct, frozen=True):
 
 
 class UserMessage(msgspec.Struct, frozen=True):
-    """A message of the Serf layer. `decode` returns it; `encode_user*` encodes its data."""
+    """A message of the Serf layer. `decode` returns it; `encode_user` encodes its data."""
 
     data: bytes
+
+
+class SwimNode(msgspec.Struct, frozen=True, gc=False):
+    """A node as the SWIM layer knows it at one moment. `meta` holds Serf's tags, encoded."""
+
+    name: _Name
+    address: _Address = msgspec.field(name="Addr")
+    meta: _Meta = b""
+    incarnation: Uint32 = 0
+    state: Annotated[NodeState, WireType(_read_state, int)] = NodeState.ALIVE
+    versions: _ListedVersions = msgspec.field(default=Versions(), name="Vsn")
 
 
 class PushPull(msgspec.Struct, frozen=True):
@@ -114,6 +225,34 @@ class PushPull(msgspec.Struct, frozen=True):
     nodes: Sequence[SwimNode]
     user_state: bytes = b""
 
+
+class PushPullHeader(msgspec.Struct, frozen=True):
+    """The start of a push/pull. One map per node follows, and then the Serf layer's part."""
+
+    nodes: int
+    user_state_len: int
+    join: bool
+
+
+class _UserHeader(msgspec.Struct, frozen=True):
+    """The start of a user message on a stream."""
+
+    user_msg_len: int
+
+
+#: The messages that are a type byte and one map.
+_TYPES: dict[type[Any], int] = {
+    Ping: MessageType.PING,
+    IndirectPing: MessageType.INDIRECT_PING,
+    Ack: MessageType.ACK,
+    Suspect: MessageType.SUSPECT,
+    Alive: MessageType.ALIVE,
+    Dead: MessageType.DEAD,
+    Nack: MessageType.NACK,
+    ErrorReply: MessageType.ERROR,
+}
+_IN_PACKETS = {number: kind for kind, number in _TYPES.items() if kind is not ErrorReply}
+_IN_STREAMS: dict[int, type[Any]] = {_TYPES[kind]: kind for kind in (Ping, Ack, ErrorReply)}
 
 _CACHED_TYPES = frozenset((MessageType.SUSPECT, MessageType.ALIVE, MessageType.DEAD))
 
@@ -127,8 +266,7 @@ Encodable: TypeAlias = Ping | IndirectPing | Ack | Nack | Suspect | Alive | Dead
 
 def encode(message: Encodable) -> bytes:
     """Return the type byte and the map, with the field names in byte order."""
-    message_type, to_map = _ENCODERS[type(message)]
-    return bytes([message_type]) + pack(to_map(message))
+    return bytes([_TYPES[type(message)]]) + pack(to_map(message))
 
 
 def encode_user(data: bytes) -> bytes:
@@ -142,13 +280,9 @@ def encode_user_stream(data: bytes) -> bytes:
 
 
 def encode_push_pull(message: PushPull) -> bytes:
-    header = {
-        "Join": message.join,
-        "Nodes": len(message.nodes),
-        "UserStateLen": len(message.user_state),
-    }
-    parts = [bytes([MessageType.PUSH_PULL]), pack(header)]
-    parts += [pack(_node_map(node)) for node in message.nodes]
+    header = PushPullHeader(len(message.nodes), len(message.user_state), message.join)
+    parts = [bytes([MessageType.PUSH_PULL]), pack(to_map(header))]
+    parts += [pack(to_map(node)) for node in message.nodes]
     parts.append(message.user_state)
     return b"".join(parts)
 
@@ -164,19 +298,15 @@ def decode_packet_message(data: bytes) -> PacketMessage:
     return _decode_map(data)
 
 
-@lru_cache(maxsize=1024)
-def _decode_cached(data: bytes) -> PacketMessage:
-    """Cached, because gossip brings the same news many times."""
-    return _decode_map(data)
-
-
 def _decode_map(data: bytes) -> PacketMessage:
-    decoder = _PACKET_DECODERS.get(data[0])
-    if decoder is None:
+    if data[0] not in _IN_PACKETS:
         raise RemoteProtocolError(f"message type {data[0]} in a packet")
-    order, build = decoder
-    value, _ = unpack_prefix(data[1:])
-    return build(MsgpackMap(value, order))
+    message: PacketMessage = from_map(_IN_PACKETS[data[0]], unpack_prefix(data[1:])[0])
+    return message
+
+
+#: Cached, because gossip brings the same news many times.
+_decode_cached = lru_cache(maxsize=1024)(_decode_map)
 
 
 def decode_stream_message(data: bytes) -> StreamMessage:
@@ -187,12 +317,10 @@ def decode_stream_message(data: bytes) -> StreamMessage:
         return _decode_user_stream(data)
     if data[0] == MessageType.PUSH_PULL:
         return _decode_push_pull(data)
-    decoder = _STREAM_DECODERS.get(data[0])
-    if decoder is None:
+    if data[0] not in _IN_STREAMS:
         raise RemoteProtocolError(f"message type {data[0]} in a stream")
-    order, build = decoder
-    value, _ = unpack_prefix(data[1:])
-    return build(MsgpackMap(value, order))
+    message: StreamMessage = from_map(_IN_STREAMS[data[0]], unpack_prefix(data[1:])[0])
+    return message
 
 
 def _decode_user_stream(data: bytes) -> UserMessage:
@@ -206,250 +334,24 @@ def _decode_user_stream(data: bytes) -> UserMessage:
 
 def _decode_push_pull(data: bytes) -> PushPull:
     values = ValueReader(memoryview(data)[1:])
-    header = values.next()
-    node_count, state_length, join = push_pull_header(header)
-    nodes = [_node(MsgpackMap(values.next(), _NODE_ORDER)) for _ in range(node_count)]
+    header = push_pull_header(values.next())
+    nodes = [from_map(SwimNode, values.next()) for _ in range(header.nodes)]
     tail = 1 + values.position
-    if len(data) - tail < state_length:
+    if len(data) - tail < header.user_state_len:
         raise RemoteProtocolError("the tail of a push/pull is cut off")
-    return PushPull(join, nodes, data[tail : tail + state_length])
+    return PushPull(header.join, nodes, data[tail : tail + header.user_state_len])
 
 
-def push_pull_header(value: Any) -> tuple[int, int, bool]:
-    """Return the number of nodes, the length of the Serf layer's part, and whether it is a join."""
-    header = MsgpackMap(value, ("Nodes", "UserStateLen", "Join"))
-    nodes, state_length = header.uint("Nodes"), header.uint("UserStateLen")
+def push_pull_header(value: Any) -> PushPullHeader:
+    header = from_map(PushPullHeader, value)
+    nodes, state_length = header.nodes, header.user_state_len
     if nodes > NODES_MAX or state_length > STREAM_BYTES_MAX:
         raise RemoteProtocolError(f"a push/pull of {nodes} nodes and {state_length} bytes")
-    return nodes, state_length, header.flag("Join")
+    return header
 
 
 def user_length(value: Any) -> int:
-    length = MsgpackMap(value, ("UserMsgLen",)).uint("UserMsgLen")
+    length = from_map(_UserHeader, value).user_msg_len
     if length > STREAM_BYTES_MAX:
         raise RemoteProtocolError(f"a user message of {length} bytes")
     return length
-
-
-# Conversions from messages to maps and back, in the order of the type bytes.
-
-
-@lru_cache(maxsize=4096)
-def _pack_ip(text: str) -> bytes:
-    return pack_ip(text)
-
-
-@lru_cache(maxsize=4096)
-def _unpack_ip(raw: bytes) -> str:
-    return unpack_ip(raw)
-
-
-def _source_map(source: Address | None, source_node: str) -> dict[str, Any]:
-    """Leave out empty fields, as older agents do not know them."""
-    fields: dict[str, Any] = {}
-    if source is not None:
-        fields["SourceAddr"] = _pack_ip(source[0])
-    if source_node:
-        fields["SourceNode"] = source_node
-    if source is not None:
-        fields["SourcePort"] = source[1]
-    return fields
-
-
-def _source(fields: MsgpackMap) -> Address | None:
-    raw, port = fields.raw("SourceAddr"), fields.uint("SourcePort", 16)
-    return (_unpack_ip(raw), port) if raw and port else None
-
-
-def _ping_map(ping: Ping) -> dict[str, Any]:
-    return {
-        "Node": ping.node,
-        "SeqNo": ping.seq_no,
-        **_source_map(ping.source, ping.source_node),
-    }
-
-
-def _ping(fields: MsgpackMap) -> Ping:
-    return Ping(
-        fields.uint("SeqNo", 32), fields.text("Node"), _source(fields), fields.text("SourceNode")
-    )
-
-
-def _indirect_ping_map(ping: IndirectPing) -> dict[str, Any]:
-    source = _source_map(ping.source, ping.source_node)
-    return {
-        "Nack": ping.wants_nack,
-        "Node": ping.node,
-        "Port": ping.target[1],
-        "SeqNo": ping.seq_no,
-        **source,
-        "Target": _pack_ip(ping.target[0]),
-    }
-
-
-def _indirect_ping(fields: MsgpackMap) -> IndirectPing:
-    return IndirectPing(
-        fields.uint("SeqNo", 32),
-        _address(fields, "Target"),
-        fields.text("Node"),
-        fields.flag("Nack"),
-        _source(fields),
-        fields.text("SourceNode"),
-    )
-
-
-def _ack_map(ack: Ack) -> dict[str, Any]:
-    return {"Payload": ack.payload or None, "SeqNo": ack.seq_no}
-
-
-def _ack(fields: MsgpackMap) -> Ack:
-    return Ack(fields.uint("SeqNo", 32), fields.raw("Payload") or b"")
-
-
-def _nack_map(nack: Nack) -> dict[str, Any]:
-    return {"SeqNo": nack.seq_no}
-
-
-def _nack(fields: MsgpackMap) -> Nack:
-    return Nack(fields.uint("SeqNo", 32))
-
-
-def _accusation_map(message: Suspect | Dead) -> dict[str, Any]:
-    return {
-        "From": message.accuser,
-        "Incarnation": message.incarnation,
-        "Node": message.node,
-    }
-
-
-def _suspect(fields: MsgpackMap) -> Suspect:
-    return Suspect(fields.uint("Incarnation", 32), fields.text("Node"), fields.text("From"))
-
-
-def _dead(fields: MsgpackMap) -> Dead:
-    return Dead(fields.uint("Incarnation", 32), fields.text("Node"), fields.text("From"))
-
-
-def _alive_map(alive: Alive) -> dict[str, Any]:
-    return {
-        "Addr": _pack_ip(alive.address[0]),
-        "Incarnation": alive.incarnation,
-        "Meta": alive.meta or None,
-        "Node": alive.node,
-        "Port": alive.address[1],
-        "Vsn": alive.versions.pack(),
-    }
-
-
-def _alive(fields: MsgpackMap) -> Alive:
-    return Alive(
-        fields.uint("Incarnation", 32),
-        _name(fields, "Node"),
-        _address(fields, "Addr"),
-        _meta(fields),
-        _versions(fields.raw("Vsn") or b""),
-    )
-
-
-def _node_map(node: SwimNode) -> dict[str, Any]:
-    return {
-        "Addr": _pack_ip(node.address[0]),
-        "Incarnation": node.incarnation,
-        "Meta": node.meta or None,
-        "Name": node.name,
-        "Port": node.address[1],
-        "State": int(node.state),
-        "Vsn": node.versions.pack(),
-    }
-
-
-_NODE_ORDER = ("Name", "Addr", "Port", "Meta", "Incarnation", "State", "Vsn")
-_UNKNOWN_VERSIONS = Versions(0, 0, 0, 0, 0, 0)
-
-
-def _node(fields: MsgpackMap) -> SwimNode:
-    vsn = fields.raw("Vsn")
-    return SwimNode(
-        _name(fields, "Name"),
-        _address(fields, "Addr"),
-        _meta(fields),
-        fields.uint("Incarnation", 32),
-        _state(fields.uint("State")),
-        # The node is too old to send versions: the whole merge will be refused because of it.
-        _versions(vsn) if vsn else _UNKNOWN_VERSIONS,
-    )
-
-
-def _error_map(message: ErrorReply) -> dict[str, Any]:
-    return {"Error": message.error}
-
-
-def _error(fields: MsgpackMap) -> ErrorReply:
-    return ErrorReply(fields.text("Error"))
-
-
-def _name(fields: MsgpackMap, field: str) -> str:
-    name = fields.text(field)
-    if not name:
-        raise RemoteProtocolError("a node without a name")
-    return name
-
-
-def _address(fields: MsgpackMap, field: str) -> Address:
-    return _unpack_ip(fields.raw(field) or b""), fields.uint("Port", 16)
-
-
-def _meta(fields: MsgpackMap) -> bytes:
-    meta = fields.raw("Meta") or b""
-    if len(meta) > META_BYTES_MAX:
-        raise RemoteProtocolError(f"Meta of {len(meta)} bytes")
-    return meta
-
-
-@lru_cache(maxsize=256)
-def _versions(raw: bytes) -> Versions:
-    # Other agents read these bytes without a check of the length, and crash if there are fewer.
-    if len(raw) != 6:
-        raise RemoteProtocolError(f"Vsn of {len(raw)} bytes")
-    return Versions(*raw)
-
-
-def _state(number: int) -> NodeState:
-    try:
-        return NodeState(number)
-    except ValueError as problem:
-        raise RemoteProtocolError(f"unknown node state {number}") from problem
-
-
-_ENCODERS: dict[type[Any], tuple[MessageType, Callable[[Any], dict[str, Any]]]] = {
-    Ping: (MessageType.PING, _ping_map),
-    IndirectPing: (MessageType.INDIRECT_PING, _indirect_ping_map),
-    Ack: (MessageType.ACK, _ack_map),
-    Suspect: (MessageType.SUSPECT, _accusation_map),
-    Alive: (MessageType.ALIVE, _alive_map),
-    Dead: (MessageType.DEAD, _accusation_map),
-    Nack: (MessageType.NACK, _nack_map),
-    ErrorReply: (MessageType.ERROR, _error_map),
-}
-
-# Each decoder comes with the order of the fields, for structs that are sent as arrays.
-_SOURCE_ORDER = ("SourceAddr", "SourcePort", "SourceNode")
-_PING = (("SeqNo", "Node", *_SOURCE_ORDER), _ping)
-_ACK = (("SeqNo", "Payload"), _ack)
-_PACKET_DECODERS: dict[int, tuple[tuple[str, ...], Callable[[MsgpackMap], PacketMessage]]] = {
-    MessageType.PING: _PING,
-    MessageType.INDIRECT_PING: (
-        ("SeqNo", "Target", "Port", "Node", "Nack", *_SOURCE_ORDER),
-        _indirect_ping,
-    ),
-    MessageType.ACK: _ACK,
-    MessageType.SUSPECT: (("Incarnation", "Node", "From"), _suspect),
-    MessageType.ALIVE: (("Incarnation", "Node", "Addr", "Port", "Meta", "Vsn"), _alive),
-    MessageType.DEAD: (("Incarnation", "Node", "From"), _dead),
-    MessageType.NACK: (("SeqNo",), _nack),
-}
-_STREAM_DECODERS: dict[int, tuple[tuple[str, ...], Callable[[MsgpackMap], StreamMessage]]] = {
-    MessageType.PING: _PING,
-    MessageType.ACK: _ACK,
-    MessageType.ERROR: (("Error",), _error),
-}

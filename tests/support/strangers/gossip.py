@@ -11,10 +11,10 @@ from pathlib import Path
 
 from registry.membership.addresses import pack_ip
 from registry.membership.agent_tags import AgentTags
-from registry.membership.interfaces import NodeState, SwimNode
 from registry.membership.serf import messages as serf_messages
 from registry.membership.serf.messages import LeaveIntent, QueryMessage, State, UserEventMessage
 from registry.membership.swim import packets, wire
+from registry.membership.swim.wire import NodeState, SwimNode
 from registry.testing.process import AgentProcess
 from support.strangers import HOLD_S, HOME, Stranger, Target, dial, push
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from registry.membership.serf.events import EVENTS_PER_SLOT_MAX, BufferedEvent, EventBuffer
+from registry.membership.serf.events import EVENTS_PER_SLOT_MAX, EventBuffer
+from registry.membership.serf.messages import BufferedEvent
 
 DEPLOY = BufferedEvent("deploy", b"42")
 

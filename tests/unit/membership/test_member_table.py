@@ -81,7 +81,9 @@ def test_a_guessed_time_is_compared_and_not_kept() -> None:
     assert made.status_times() == {"beta": 5}
 
 
-@pytest.mark.parametrize("status", [s for s in MemberStatus if s is not MemberStatus.NONE])
+@pytest.mark.parametrize(
+    "status", [s for s in MemberStatus if s not in (MemberStatus.NONE, MemberStatus.REAPED)]
+)
 def test_an_intent_that_is_not_newer_is_ignored(status: MemberStatus) -> None:
     made = having(status)
     assert not made.leave_intent("beta", 5, 0, prune=True).gossip_on
@@ -104,7 +106,9 @@ def test_a_newer_join_intent_cancels_a_leave(before: MemberStatus, after: Member
     assert [member.status for member in made] == [after]
 
 
-@pytest.mark.parametrize("status", [s for s in MemberStatus if s is not MemberStatus.NONE])
+@pytest.mark.parametrize(
+    "status", [s for s in MemberStatus if s not in (MemberStatus.NONE, MemberStatus.REAPED)]
+)
 def test_a_joined_node_is_alive_whatever_its_status_was(status: MemberStatus) -> None:
     made = having(status)
     event = made.joined(BETA)

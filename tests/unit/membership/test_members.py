@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from registry.membership.interfaces import NodeState, Versions
 from registry.membership.swim.members import NodeEntry, NodeTable
+from registry.membership.swim.wire import NodeState, Versions
 
 
 def entry(number: int, state: NodeState = NodeState.ALIVE) -> NodeEntry:

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from registry.errors import LocalProtocolError, TimedOut, TooLarge
 from registry.membership.addresses import Address
-from registry.membership.interfaces import LogNotice, NodeState, SwimNode
+from registry.membership.interfaces import LogNotice
 from registry.membership.merge_rules import WanRules
 from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.context import MemberPhase, SerfContext
@@ -23,6 +23,7 @@ from registry.membership.serf.messages import (
     QueryMessage,
     QueryResponse,
     RelayMessage,
+    RelayTarget,
     State,
     UserEventMessage,
     decode,
@@ -41,6 +42,7 @@ from registry.membership.serf.values import (
     SerfOutput,
     UserEvent,
 )
+from registry.membership.swim.wire import NodeState, SwimNode
 from registry.state.regexp import compile_pattern
 from registry.values.coordinates import Coordinate
 from registry.values.members import MemberStatus
@@ -129,7 +131,7 @@ def test_a_new_member_knows_itself() -> None:
         pytest.param(b"", id="nothing"),
         pytest.param(b"\x63\x80", id="unknown type"),
         pytest.param(encode(KeyRequest(b"")), id="only valid as a payload"),
-        pytest.param(encode(RelayMessage(b"\1", 1, "x", b"")), id="relay to nowhere"),
+        pytest.param(encode(RelayMessage(RelayTarget(b"\1", 1), "x", b"")), id="relay to nowhere"),
         pytest.param(encode(QueryMessage(1, 2, b"", 1, "x", flags=1)), id="query from nowhere"),
     ],
 )
@@ -207,7 +209,7 @@ def status_of(alpha: Alpha, name: str) -> MemberStatus:
 
 def test_a_relay_forwards_the_inner_message() -> None:
     alpha = Alpha()
-    alpha.hear(encode(RelayMessage(b"\x0a\0\0\2", 7946, "beta", b"inner")))
+    alpha.hear(encode(RelayMessage(RelayTarget(b"\x0a\0\0\2", 7946), "beta", b"inner")))
     assert alpha.lower.sent == [(BETA.address, b"inner")]
 
 

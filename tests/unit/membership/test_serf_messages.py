@@ -12,10 +12,11 @@ import msgpack  # type: ignore[import-untyped]
 import pytest
 
 from registry.errors import RemoteProtocolError
-from registry.membership.serf.events import BufferedEvent, EventSlot
 from registry.membership.serf.filters import decode_filter, encode_filter
 from registry.membership.serf.messages import (
+    BufferedEvent,
     ConflictResponse,
+    EventSlot,
     JoinIntent,
     KeyRequest,
     KeyResponse,
@@ -23,6 +24,7 @@ from registry.membership.serf.messages import (
     QueryMessage,
     QueryResponse,
     RelayMessage,
+    RelayTarget,
     SerfMessage,
     State,
     UserEventMessage,
@@ -133,7 +135,7 @@ EXAMPLES: list[SerfMessage] = [
     QueryResponse(1, 2, "alpha", 1, None),
     KeyRequest(b"0" * 32),
     KeyResponse(True, "", ("a", "b"), "a"),
-    RelayMessage(b"\x7f\0\0\1", 8301, "alpha", encode(JoinIntent(1, "a"))),
+    RelayMessage(RelayTarget(b"\x7f\0\0\1", 8301), "alpha", encode(JoinIntent(1, "a"))),
 ]
 
 

@@ -15,12 +15,9 @@ from registry.membership.interfaces import (
     JoinFinished,
     JoinUnconfirmed,
     LogNotice,
-    NodeState,
     OpenStream,
     SendPacket,
-    SwimNode,
     SwimOutput,
-    Versions,
 )
 from registry.membership.swim import packets, precedence
 from registry.membership.swim.config import SwimConfig
@@ -36,9 +33,12 @@ from registry.membership.swim.wire import (
     IndirectPing,
     MessageType,
     Nack,
+    NodeState,
     Ping,
     PushPull,
     Suspect,
+    SwimNode,
+    Versions,
     decode_packet_message,
     decode_stream_message,
     encode,

@@ -33,12 +33,9 @@ from registry.membership.interfaces import (
     JoinUnconfirmed,
     LeaveSent,
     LogNotice,
-    NodeState,
     OpenStream,
     SendPacket,
-    SwimNode,
     SwimOutput,
-    Versions,
 )
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.core import SwimCore
@@ -50,9 +47,12 @@ from registry.membership.swim.wire import (
     Encodable,
     IndirectPing,
     Nack,
+    NodeState,
     Ping,
     PushPull,
     Suspect,
+    SwimNode,
+    Versions,
     decode_packet_message,
     decode_stream_message,
     encode,

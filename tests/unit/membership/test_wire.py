@@ -8,8 +8,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 
 from registry.errors import RemoteProtocolError
-from registry.membership.interfaces import SwimNode, Versions
-from registry.membership.swim.stream_buffer import StreamBuffer
+from registry.membership.swim.stream_reading import StreamBuffer
 from registry.membership.swim.wire import (
     NODES_MAX,
     STREAM_BYTES_MAX,
@@ -17,7 +16,9 @@ from registry.membership.swim.wire import (
     Alive,
     Ping,
     PushPull,
+    SwimNode,
     UserMessage,
+    Versions,
     decode_packet_message,
     decode_stream_message,
     encode,

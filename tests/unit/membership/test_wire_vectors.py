@@ -11,11 +11,10 @@ import pytest
 
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import pack_ip
-from registry.membership.interfaces import SwimNode
 from registry.membership.swim import packets
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import Envelope
-from registry.membership.swim.stream_buffer import StreamBuffer
+from registry.membership.swim.stream_reading import StreamBuffer
 from registry.membership.swim.wire import (
     Ack,
     Alive,
@@ -29,6 +28,7 @@ from registry.membership.swim.wire import (
     PushPull,
     StreamMessage,
     Suspect,
+    SwimNode,
     UserMessage,
     decode_packet_message,
     decode_stream_message,
