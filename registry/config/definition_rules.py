@@ -18,15 +18,15 @@ from registry.config.check_types import schedules
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.state.mesh.proxy_rules import mesh_error
-from registry.values.catalog import ServiceAddress, Weights, ports_error
+from registry.values.catalog import (
+    ServiceAddress,
+    metadata_error,
+    ports_error,
+    weights_error,
+)
 from registry.values.durations import MINUTE, SECOND, format_duration
 
-META_PAIRS_MAX = 64
-META_KEY_LENGTH_MAX = 128
-META_VALUE_LENGTH_MAX = 512
-META_RESERVED_PREFIX = "consul-"
 PORT_MAX = 65535
-WEIGHT_MAX = 65535
 DNS_LABEL_LENGTH_MAX = 63
 CHECK_INTERVAL_NS_MIN = SECOND
 DEREGISTER_AFTER_NS_MIN = MINUTE
@@ -34,7 +34,6 @@ DEREGISTER_AFTER_NS_MIN = MINUTE
 STATUSES = ("passing", "warning", "critical")
 
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
-_META_KEY = re.compile(r"[A-Za-z0-9_-]+")
 
 
 class DefinitionRefused(ConfigError):
@@ -53,7 +52,7 @@ def validate_service(service: ServiceDefinition) -> None:
         raise DefinitionRefused("Invalid service address")
     if service.port > PORT_MAX:
         raise DefinitionRefused(f"Port cannot be greater than {PORT_MAX}")
-    if reason := _weights_error(service.weights):
+    if reason := weights_error(service.weights):
         raise DefinitionRefused(f"Invalid Weights: {reason}")
     if reason := metadata_error(service.meta):
         raise DefinitionRefused(f"Invalid Service Meta: {reason}")
@@ -96,16 +95,6 @@ def check_error(check: CheckDefinition) -> str:
         return "TTL must be > 0 for TTL checks"
     if check.output_max_size < 0:
         return "MaxOutputMaxSize must be positive"
-    return ""
-
-
-def metadata_error(pairs: Mapping[str, str], *, allow_reserved: bool = False) -> str:
-    """Return why `pairs` are invalid as metadata of a service or node, or ""."""
-    if len(pairs) > META_PAIRS_MAX:
-        return f"Node metadata cannot contain more than {META_PAIRS_MAX} key/value pairs"
-    for key, value in pairs.items():
-        if reason := _metadata_pair_error(key, value, allow_reserved):
-            return f"Couldn't load metadata pair ('{key}', '{value}'): {reason}"
     return ""
 
 
@@ -179,32 +168,6 @@ def service_warnings(service: ServiceDefinition) -> list[str]:
                 f" {DNS_LABEL_LENGTH_MAX} characters"
             )
     return lines
-
-
-def _weights_error(weights: Weights | None) -> str:
-    if weights is None:
-        return ""
-    if weights.passing < 1:
-        return "Passing must be greater than 0"
-    if weights.warning < 0:
-        return "Warning must be greater or equal than 0"
-    if max(weights.passing, weights.warning) > WEIGHT_MAX:
-        return f"DNS Weight must be between 0 and {WEIGHT_MAX}"
-    return ""
-
-
-def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str:
-    if not key:
-        return "Key cannot be blank"
-    if _META_KEY.fullmatch(key) is None:
-        return "Key contains invalid characters"
-    if len(key) > META_KEY_LENGTH_MAX:
-        return f"Key is too long (limit: {META_KEY_LENGTH_MAX} characters)"
-    if key.startswith(META_RESERVED_PREFIX) and not allow_reserved:
-        return f"Key prefix '{META_RESERVED_PREFIX}' is reserved for internal use"
-    if len(value.encode(errors="replace")) > META_VALUE_LENGTH_MAX:
-        return f"Value is too long (limit: {META_VALUE_LENGTH_MAX} characters)"
-    return ""
 
 
 def _is_unspecified(address: str) -> bool:

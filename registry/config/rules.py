@@ -15,12 +15,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from registry.config.definition_rules import metadata_error
 from registry.config.keys import KeyProblem
 from registry.config.log_levels import level_of
 from registry.config.mistakes import Mistakes
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
+from registry.values.catalog import metadata_error
 from registry.values.durations import HOUR
 
 SYSLOG_FACILITIES = (

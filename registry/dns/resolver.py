@@ -65,9 +65,13 @@ from registry.dns.records import (
 from registry.dns.rules import Rules
 from registry.errors import NoPath
 from registry.state.base import Query
-from registry.state.catalog.addresses import AddressOwners, FindAddress
 from registry.state.catalog.health import IngressHealth, InstanceHealth, ServiceHealth
-from registry.state.catalog.queries import NodeServices, NodeServicesResult
+from registry.state.catalog.queries import (
+    AddressOwners,
+    FindAddress,
+    NodeServices,
+    NodeServicesResult,
+)
 from registry.state.prepared import ExecuteQuery, Execution
 from registry.values.catalog import Node
 from registry.values.durations import SECOND, parse_duration

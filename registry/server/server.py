@@ -53,8 +53,7 @@ from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import Validation
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
-from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.orders import GiveOrder
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter

@@ -7,7 +7,7 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import msgspec
 
@@ -20,6 +20,8 @@ from registry.values.bounds import TimeMs
 
 if TYPE_CHECKING:
     from registry.state.machine import StateMachine
+
+_Record = TypeVar("_Record", bound=msgspec.Struct)
 
 _INDEX_PREFIX = STATE + encode_parts("index")
 
@@ -81,6 +83,11 @@ class Transaction(Overlay):
 
     def drop_index(self, name: str) -> None:
         self.delete(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"))
+
+    def with_indexes(self, new: _Record, old: Any) -> _Record:
+        """`new` with this command's ModifyIndex, and the CreateIndex of `old` if not None."""
+        created = self.index if old is None else old.create_index
+        return msgspec.structs.replace(new, create_index=created, modify_index=self.index)
 
 
 def max_index(reader: Reader, *names: str) -> int:

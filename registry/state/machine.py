@@ -39,9 +39,8 @@ from registry.state import (
 )
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.bounds import bounds_decoder
-from registry.state.catalog import addresses, coordinates, flapping, health, orders, summaries
-from registry.state.catalog import census as catalog_census
 from registry.state.catalog import commands as catalog_commands
+from registry.state.catalog import coordinates, flapping, health, orders, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.catalog.flapping import StatusChanges
@@ -64,8 +63,6 @@ FAMILIES: Final = (
     txn,
     catalog_commands,
     catalog_queries,
-    catalog_census,
-    addresses,
     health,
     summaries,
     prepared,

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import msgspec
 
 from registry.state.base import MemoryQuery
-from registry.state.catalog.records import fold
-from registry.state.catalog.topics import (
+from registry.state.catalog.records import (
     connect_topic,
+    fold,
     instances_topic,
     node_checks_topic,
     node_services_topic,

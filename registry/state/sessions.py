@@ -26,7 +26,7 @@ from typing import Final
 
 import msgspec
 
-from registry.state import kv, uuids
+from registry.state import kv
 from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold, get_check, get_node
 from registry.state.rows import text_key, u64_row
@@ -37,6 +37,7 @@ from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL
 from registry.values.durations import MILLISECOND
 from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
+from registry.values.uuids import loose_uuid_error
 
 #: The longest lock delay. A longer one is reduced when the session ends.
 LOCK_DELAY_MAX_MS: Final = 60 * 1000
@@ -69,7 +70,7 @@ def on_session_end(listener: Callable[[Transaction, str], None]) -> None:
 
 def session_key(session_id: str) -> str | Refused:
     """The id in the form of the table's keys, or `Refused` if it is not a UUID."""
-    if error := uuids.loose_uuid_error(session_id):
+    if error := loose_uuid_error(session_id):
         return Refused(f"failed session lookup: index error: {error}")
     return _normalized_id(session_id)
 

@@ -3,32 +3,28 @@
 The result lists every failed operation with its position. If one fails, nothing is changed. First
 all operations are validated one by one, for example for a missing name or a lock delay. Only if all
 are valid do they run, in order; each sees the changes of the earlier ones.
-
-For each kind of operation, a table maps the names of its verbs to functions.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Any, Final
+from itertools import chain
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
 from registry.state import kv, locks
 from registry.state.base import Command, Query, Refused, Transaction
-from registry.state.catalog import checks as catalog_checks
-from registry.state.catalog import nodes as catalog_nodes
-from registry.state.catalog import rules as catalog_rules
-from registry.state.catalog import services as catalog_services
+from registry.state.catalog import commands as catalog
 from registry.state.catalog.records import get_check, get_node, get_node_by_id, get_service
 from registry.state.kv import KvEntry
 from registry.state.level import has_level
 from registry.state.topics import Topic
-from registry.state.uuids import strict_uuid_error
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Bound, Unsigned
 from registry.values.catalog import Check, Node, Service
 from registry.values.quote import quote
+from registry.values.uuids import strict_uuid_error
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = 64
@@ -82,7 +78,8 @@ class CheckOperation(msgspec.Struct, frozen=True, kw_only=True, tag="check", omi
     check: Check
 
 
-TxnOperation = KvOperation | NodeOperation | ServiceOperation | CheckOperation
+_CatalogOperation = NodeOperation | ServiceOperation | CheckOperation
+TxnOperation = KvOperation | _CatalogOperation
 
 
 class KvResult(msgspec.Struct, frozen=True):
@@ -131,7 +128,7 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
         for operation in self.operations:
             if isinstance(operation, KvOperation):
                 kv.entry_to_change(tx, operation.key)  # an ended session must hold no lock here
-        outcome = _read_size_error(tx, self.operations) or _run(tx, self.operations)
+        outcome = _too_large_to_read(tx, self.operations) or _run(tx, self.operations)
         if outcome.errors:
             tx.undo()
         return outcome
@@ -154,7 +151,7 @@ class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
         return ()
 
 
-def _read_size_error(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome | None:
+def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome | None:
     """The error if all get-tree operations together read more than is allowed, or None."""
     trees = [
         (place, operation.key)
@@ -178,44 +175,32 @@ def _read_size_error(tx: Transaction, operations: Sequence[TxnOperation]) -> Txn
 
 
 def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
-    operations, errors = _prepare_all(tx, operations)
+    prepared, errors = _for_each(_prepare, tx, operations)
     if errors:
         return TxnOutcome(errors=errors)
-    results: list[Result] = []
-    failed: list[TxnError] = []
-    for place, operation in enumerate(operations):
-        result = _run_operation(tx, operation)
-        if isinstance(result, Refused):
-            failed.append(TxnError(place, result.reason))
-        else:
-            results += result
-    return TxnOutcome(errors=tuple(failed)) if failed else TxnOutcome(results=tuple(results))
+    results, errors = _for_each(_run_operation, tx, prepared)
+    return TxnOutcome(errors=errors) if errors else TxnOutcome(results=tuple(chain(*results)))
 
 
-def _prepare_all(
-    tx: Transaction, operations: Sequence[TxnOperation]
-) -> tuple[list[TxnOperation], tuple[TxnError, ...]]:
-    """The operations with their defaults, and an error for each invalid one."""
-    prepared: list[TxnOperation] = []
-    errors: list[TxnError] = []
-    for place, operation in enumerate(operations):
-        found = _prepare(tx, operation)
-        if isinstance(found, Refused):
-            errors.append(TxnError(place, found.reason))
-        else:
-            prepared.append(found)
-    return prepared, tuple(errors)
+def _for_each(
+    step: Callable[[Transaction, TxnOperation], Any], tx: Transaction, ops: Sequence[TxnOperation]
+) -> tuple[list[Any], tuple[TxnError, ...]]:
+    """The results of `step` for all operations, and an error for each one that it refused."""
+    results = [step(tx, op) for op in ops]
+    refusals = ((at, each) for at, each in enumerate(results) if isinstance(each, Refused))
+    return results, tuple(TxnError(at, each.reason) for at, each in refusals)
 
 
 def _prepare(tx: Transaction, operation: TxnOperation) -> TxnOperation | Refused:
+    """The operation with its defaults, or the reason why it is invalid."""
     if isinstance(operation, KvOperation):
         return _prepare_kv(tx, operation)
     if operation.verb == "get":
         return operation
     if isinstance(operation, NodeOperation):
-        return catalog_rules.node_error(operation.node.node, operation.node.id) or operation
+        return catalog.node_refusal(operation.node.node, operation.node.id) or operation
     if isinstance(operation, ServiceOperation):
-        service = catalog_rules.prepare_service(operation.service)
+        service = catalog.prepare_service(operation.service)
         if isinstance(service, Refused):
             return service
         return msgspec.structs.replace(operation, service=service)
@@ -235,256 +220,131 @@ def _prepare_kv(tx: Transaction, operation: KvOperation) -> TxnOperation | Refus
 _Outcome = Sequence[Result] | Refused
 
 
-def _run_operation(tx: Transaction, operation: TxnOperation) -> _Outcome:
-    if isinstance(operation, KvOperation):
-        return _dispatch("KV", _KV_VERBS, tx, operation)
-    if isinstance(operation, NodeOperation):
-        return _dispatch("Node", _NODE_VERBS, tx, operation)
-    if isinstance(operation, ServiceOperation):
-        return _dispatch("Service", _SERVICE_VERBS, tx, operation)
-    return _dispatch("Check", _CHECK_VERBS, tx, operation)
-
-
-def _dispatch(
-    kind: str, verbs: dict[str, Callable[[Transaction, Any], _Outcome]], tx: Transaction, op: Any
-) -> _Outcome:
-    verb = verbs.get(op.verb)
-    return verb(tx, op) if verb else Refused(f"unknown {kind} verb {quote(op.verb)}")
+def _run_operation(tx: Transaction, op: TxnOperation) -> _Outcome:
+    if not isinstance(op, KvOperation):
+        return _run_in_catalog(tx, op)
+    return _write_key(tx, op) if op.verb in _KV_WRITES else _read_key(tx, op)
 
 
 # Keys
 
 
-def _without_value(key: bytes, entry: KvEntry) -> list[Result]:
+def _write_key(tx: Transaction, op: KvOperation) -> _Outcome:
+    match op.verb:
+        case "set":
+            return _without_value(op.key, kv.set_key(tx, op.key, op.value, op.flags))
+        case "cas":
+            written = kv.cas_key(tx, op.key, op.value, op.flags, op.index)
+            return _without_value(op.key, written or _failed("set", op, "index is stale"))
+        case "lock":
+            entry = locks.lock_key(tx, op.key, op.value, op.flags, op.session)
+            return _without_value(op.key, entry or _failed("lock", op, "lock is already held"))
+        case "unlock":
+            entry = locks.unlock_key(tx, op.key, op.value, op.flags, op.session)
+            reason = "lock isn't held, or is held by another session"
+            return _without_value(op.key, entry or _failed("unlock", op, reason))
+        case "delete":
+            kv.delete_key(tx, op.key)
+        case "delete-tree":
+            kv.delete_tree(tx, op.key)
+        case "delete-cas":
+            if not kv.delete_key_cas(tx, op.key, op.index):
+                return _failed("delete", op, "index is stale")
+    return []
+
+
+def _failed(action: str, op: KvOperation, reason: str) -> Refused:
+    return Refused(f"failed to {action} key {quote(op.key)}, {reason}")
+
+
+def _without_value(key: bytes, entry: KvEntry | Refused) -> _Outcome:
+    if isinstance(entry, Refused):
+        return entry
     return [KvResult(key, msgspec.structs.replace(entry, value=b""))]
 
 
-def _kv_set(tx: Transaction, op: KvOperation) -> _Outcome:
-    return _without_value(op.key, kv.set_key(tx, op.key, op.value, op.flags))
-
-
-def _kv_cas(tx: Transaction, op: KvOperation) -> _Outcome:
-    entry = kv.cas_key(tx, op.key, op.value, op.flags, op.index)
-    if entry is None:
-        return Refused(f"failed to set key {quote(op.key)}, index is stale")
-    return _without_value(op.key, entry)
-
-
-def _kv_lock(tx: Transaction, op: KvOperation) -> _Outcome:
-    entry = locks.lock_key(tx, op.key, op.value, op.flags, op.session)
-    if entry is None:
-        return Refused(f"failed to lock key {quote(op.key)}, lock is already held")
-    return entry if isinstance(entry, Refused) else _without_value(op.key, entry)
-
-
-def _kv_unlock(tx: Transaction, op: KvOperation) -> _Outcome:
-    entry = locks.unlock_key(tx, op.key, op.value, op.flags, op.session)
-    if entry is None:
-        return Refused(
-            f"failed to unlock key {quote(op.key)}, lock isn't held, or is held by another session"
-        )
-    return entry if isinstance(entry, Refused) else _without_value(op.key, entry)
-
-
-def _kv_delete(tx: Transaction, op: KvOperation) -> _Outcome:
-    kv.delete_key(tx, op.key)
-    return []
-
-
-def _kv_delete_tree(tx: Transaction, op: KvOperation) -> _Outcome:
-    kv.delete_tree(tx, op.key)
-    return []
-
-
-def _kv_delete_cas(tx: Transaction, op: KvOperation) -> _Outcome:
-    if not kv.delete_key_cas(tx, op.key, op.index):
-        return Refused(f"failed to delete key {quote(op.key)}, index is stale")
-    return []
-
-
-def _kv_get(tx: Transaction, op: KvOperation) -> _Outcome:
+def _read_key(tx: Transaction, op: KvOperation) -> _Outcome:
+    if op.verb == "get-tree":
+        return [KvResult(*pair) for pair in kv.list_entries(tx, op.key)]
     entry = kv.get_entry(tx, op.key)
-    if entry is None and op.or_empty:
-        entry = KvEntry(0, 0, 0, 0, "", b"")
+    match op.verb:
+        case "get" if entry or op.or_empty:
+            return [KvResult(op.key, entry or KvEntry(0, 0, 0, 0, "", b""))]
+        case "get":
+            return Refused(f"key {quote(op.key)} doesn't exist")
+        case "check-not-exists":
+            return Refused(f"key {quote(op.key)} exists") if entry else []
+        case "check-index" | "check-session":
+            return _compare_entry(op, entry)
+    return Refused(f"unknown KV verb {quote(op.verb)}")
+
+
+def _compare_entry(op: KvOperation, entry: KvEntry | None) -> _Outcome:
+    field = op.verb.removeprefix("check-")
     if entry is None:
-        return Refused(f"key {quote(op.key)} doesn't exist")
-    return [KvResult(op.key, entry)]
+        return Refused(f"failed to check {field}, key {quote(op.key)} doesn't exist")
+    if field == "index" and entry.modify_index != op.index:
+        difference = f"modify index {entry.modify_index} != {op.index}"
+    elif field == "session" and entry.session != op.session:
+        difference = f"session {quote(entry.session)} != {quote(op.session)}"
+    else:
+        return _without_value(op.key, entry)
+    return Refused(f"failed {field} check for key {quote(op.key)}, current {difference}")
 
 
-def _kv_get_tree(tx: Transaction, op: KvOperation) -> _Outcome:
-    return [KvResult(key, entry) for key, entry in kv.list_entries(tx, op.key)]
+# Nodes, services and checks have the same verbs.
 
 
-def _kv_check_index(tx: Transaction, op: KvOperation) -> _Outcome:
-    entry = kv.get_entry(tx, op.key)
-    if entry is None:
-        return Refused(f"failed to check index, key {quote(op.key)} doesn't exist")
-    if entry.modify_index != op.index:
-        return Refused(
-            f"failed index check for key {quote(op.key)}, "
-            f"current modify index {entry.modify_index} != {op.index}"
-        )
-    return _without_value(op.key, entry)
+class _Target(NamedTuple):
+    """The record of an operation. `key` are the arguments of `get` and `delete`: node, then id."""
+
+    record: Node | Service | Check
+    key: tuple[str, ...]
+    get: Callable[..., Node | Service | Check | None]
+    set: Callable[[Transaction, Any], Refused | None]
+    delete: Callable[..., None]
+
+    def __str__(self) -> str:
+        """The name in error texts: `node "a"`, `check "b" on node "a"`."""
+        names = " on node ".join(map(quote, reversed(self.key)))
+        return f"{type(self.record).__name__.lower()} {names}"
 
 
-def _kv_check_session(tx: Transaction, op: KvOperation) -> _Outcome:
-    entry = kv.get_entry(tx, op.key)
-    if entry is None:
-        return Refused(f"failed to check session, key {quote(op.key)} doesn't exist")
-    if entry.session != op.session:
-        return Refused(
-            f"failed session check for key {quote(op.key)}, "
-            f"current session {quote(entry.session)} != {quote(op.session)}"
-        )
-    return _without_value(op.key, entry)
+def _target(op: _CatalogOperation) -> _Target:
+    if isinstance(op, NodeOperation):
+        return _Target(op.node, (op.node.node,), get_node, catalog.set_node, catalog.delete_node)
+    if isinstance(op, CheckOperation):
+        key = (op.check.node, op.check.check_id)
+        return _Target(op.check, key, get_check, catalog.set_check, catalog.delete_check)
+    service, key = msgspec.structs.replace(op.service, node=op.node), (op.node, op.service.id)
+    return _Target(service, key, get_service, catalog.set_service, catalog.delete_service)
 
 
-def _kv_check_not_exists(tx: Transaction, op: KvOperation) -> _Outcome:
-    if kv.get_entry(tx, op.key) is not None:
-        return Refused(f"key {quote(op.key)} exists")
-    return []
+def _run_in_catalog(tx: Transaction, op: _CatalogOperation) -> _Outcome:
+    target = _target(op)
+    if op.verb in ("cas", "delete-cas"):
+        stored, index = target.get(tx, *target.key), target.record.modify_index
+        is_current = stored is not None and stored.modify_index == index
+        if op.verb == "delete-cas" and not is_current:
+            return Refused(f"failed to delete {target}, index is stale")
+        # The index 0 requires that the record does not exist.
+        if op.verb == "cas" and not (is_current if index else stored is None):
+            return Refused(f"failed to set {target}, index is stale")
+    match op.verb:
+        case "get":
+            return _stored(tx, target)
+        case "set" | "cas":
+            return target.set(tx, target.record) or _stored(tx, target)
+        case "delete" | "delete-cas":
+            target.delete(tx, *target.key)
+            return []
+    return Refused(f"unknown {type(target.record).__name__} verb {quote(op.verb)}")
 
 
-_KV_VERBS: Final[dict[str, Callable[[Transaction, KvOperation], _Outcome]]] = {
-    "set": _kv_set,
-    "cas": _kv_cas,
-    "lock": _kv_lock,
-    "unlock": _kv_unlock,
-    "delete": _kv_delete,
-    "delete-tree": _kv_delete_tree,
-    "delete-cas": _kv_delete_cas,
-    "get": _kv_get,
-    "get-tree": _kv_get_tree,
-    "check-index": _kv_check_index,
-    "check-session": _kv_check_session,
-    "check-not-exists": _kv_check_not_exists,
-}
-
-
-# Nodes
-
-
-def _node_get(tx: Transaction, op: NodeOperation) -> _Outcome:
-    if op.node.id and (error := strict_uuid_error(op.node.id)):
-        return Refused(f"node lookup by ID failed, wrong UUID: {error} for '{op.node.id}'")
-    node = get_node_by_id(tx, op.node.id) if op.node.id else get_node(tx, op.node.node)
-    return [node] if node is not None else Refused(f"node {quote(op.node.node)} doesn't exist")
-
-
-def _node_set(tx: Transaction, op: NodeOperation) -> _Outcome:
-    return catalog_nodes.set_node(tx, op.node) or _node_get(tx, op)
-
-
-def _node_cas(tx: Transaction, op: NodeOperation) -> _Outcome:
-    done = catalog_nodes.cas_node(tx, op.node)
-    if done is False:
-        return Refused(f"failed to set node {quote(op.node.node)}, index is stale")
-    return done if isinstance(done, Refused) else _node_get(tx, op)
-
-
-def _node_delete(tx: Transaction, op: NodeOperation) -> _Outcome:
-    catalog_nodes.delete_node(tx, op.node.node)
-    return []
-
-
-def _node_delete_cas(tx: Transaction, op: NodeOperation) -> _Outcome:
-    if not catalog_nodes.delete_node_cas(tx, op.node.node, op.node.modify_index):
-        return Refused(f"failed to delete node {quote(op.node.node)}, index is stale")
-    return []
-
-
-_NODE_VERBS: Final[dict[str, Callable[[Transaction, NodeOperation], _Outcome]]] = {
-    "get": _node_get,
-    "set": _node_set,
-    "cas": _node_cas,
-    "delete": _node_delete,
-    "delete-cas": _node_delete_cas,
-}
-
-
-# Services
-
-
-def _service_name(op: ServiceOperation) -> str:
-    return f"service {quote(op.service.id)} on node {quote(op.node)}"
-
-
-def _service_get(tx: Transaction, op: ServiceOperation) -> _Outcome:
-    service = get_service(tx, op.node, op.service.id)
-    return [service] if service is not None else Refused(f"{_service_name(op)} doesn't exist")
-
-
-def _service_set(tx: Transaction, op: ServiceOperation) -> _Outcome:
-    return catalog_services.set_service(tx, op.node, op.service) or _service_get(tx, op)
-
-
-def _service_cas(tx: Transaction, op: ServiceOperation) -> _Outcome:
-    done = catalog_services.cas_service(tx, op.node, op.service)
-    if done is False:
-        return Refused(f"failed to set {_service_name(op)}, index is stale")
-    return done if isinstance(done, Refused) else _service_get(tx, op)
-
-
-def _service_delete(tx: Transaction, op: ServiceOperation) -> _Outcome:
-    catalog_services.delete_service(tx, op.node, op.service.id)
-    return []
-
-
-def _service_delete_cas(tx: Transaction, op: ServiceOperation) -> _Outcome:
-    index = op.service.modify_index
-    if not catalog_services.delete_service_cas(tx, op.node, op.service.id, index):
-        return Refused(f"failed to delete {_service_name(op)}, index is stale")
-    return []
-
-
-_SERVICE_VERBS: Final[dict[str, Callable[[Transaction, ServiceOperation], _Outcome]]] = {
-    "get": _service_get,
-    "set": _service_set,
-    "cas": _service_cas,
-    "delete": _service_delete,
-    "delete-cas": _service_delete_cas,
-}
-
-
-# Checks
-
-
-def _check_name(op: CheckOperation) -> str:
-    return f"check {quote(op.check.check_id)} on node {quote(op.check.node)}"
-
-
-def _check_get(tx: Transaction, op: CheckOperation) -> _Outcome:
-    check = get_check(tx, op.check.node, op.check.check_id)
-    return [check] if check is not None else Refused(f"{_check_name(op)} doesn't exist")
-
-
-def _check_set(tx: Transaction, op: CheckOperation) -> _Outcome:
-    return catalog_checks.set_check(tx, op.check) or _check_get(tx, op)
-
-
-def _check_cas(tx: Transaction, op: CheckOperation) -> _Outcome:
-    done = catalog_checks.cas_check(tx, op.check)
-    if done is False:
-        return Refused(f"failed to set {_check_name(op)}, index is stale")
-    return done if isinstance(done, Refused) else _check_get(tx, op)
-
-
-def _check_delete(tx: Transaction, op: CheckOperation) -> _Outcome:
-    catalog_checks.delete_check(tx, op.check.node, op.check.check_id)
-    return []
-
-
-def _check_delete_cas(tx: Transaction, op: CheckOperation) -> _Outcome:
-    index = op.check.modify_index
-    if not catalog_checks.delete_check_cas(tx, op.check.node, op.check.check_id, index):
-        return Refused(f"failed to delete {_check_name(op)}, index is stale")
-    return []
-
-
-_CHECK_VERBS: Final[dict[str, Callable[[Transaction, CheckOperation], _Outcome]]] = {
-    "get": _check_get,
-    "set": _check_set,
-    "cas": _check_cas,
-    "delete": _check_delete,
-    "delete-cas": _check_delete_cas,
-}
+def _stored(tx: Transaction, target: _Target) -> _Outcome:
+    """The stored record as a result. A node that has an id is found by it."""
+    node_id = target.record.id if isinstance(target.record, Node) else ""
+    if node_id and (error := strict_uuid_error(node_id)):
+        return Refused(f"node lookup by ID failed, wrong UUID: {error} for '{node_id}'")
+    found = get_node_by_id(tx, node_id) if node_id else target.get(tx, *target.key)
+    return [found] if found else Refused(f"{target} doesn't exist")

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
-
-PORT_MAX = 65535
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 
@@ -51,27 +50,6 @@ class ServicePort(msgspec.Struct, frozen=True, gc=False):
     name: str
     port: int
     default: bool = False
-
-
-def ports_error(ports: Sequence[ServicePort], port: int) -> str:
-    """The error if a service has these ports and this single `port` (0 = not set), or ""."""
-    names = set()
-    for each in ports:
-        if not each.name.strip():
-            return "Ports.Name cannot be empty"
-        if not 0 < each.port <= PORT_MAX:
-            return f"Ports.Port must be between 1 and {PORT_MAX}"
-        if each.name in names:
-            return f"Ports.Name {quote(each.name)} has to be unique"
-        names.add(each.name)
-    defaults = sum(each.default for each in ports)
-    if defaults > 1:
-        return "only one port can be marked as default"
-    if ports and not defaults:
-        return "one of the Ports must be marked as Default"
-    if port not in (0, usual_port(ports, port)):
-        return "Port and the default one of Ports must be the same"
-    return ""
 
 
 def usual_port(ports: Sequence[ServicePort], port: int) -> int:
@@ -152,3 +130,70 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     definition: CheckSpec = CheckSpec()
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
+
+
+# Rules that both the agent and the catalog enforce. The error texts are part of the API.
+
+#: Limits of metadata (compatibility.md, section 9).
+META_PAIRS_MAX, META_KEY_LENGTH_MAX, META_VALUE_LENGTH_MAX = 64, 128, 512
+META_RESERVED_PREFIX = "consul-"
+_META_KEY = re.compile(r"[A-Za-z0-9_-]+")
+WEIGHT_MAX = 65535
+PORT_MAX = 65535
+
+
+def ports_error(ports: Sequence[ServicePort], port: int) -> str:
+    """The error if a service has these ports and this single `port` (0 = not set), or ""."""
+    names = set()
+    for each in ports:
+        if not each.name.strip():
+            return "Ports.Name cannot be empty"
+        if not 0 < each.port <= PORT_MAX:
+            return f"Ports.Port must be between 1 and {PORT_MAX}"
+        if each.name in names:
+            return f"Ports.Name {quote(each.name)} has to be unique"
+        names.add(each.name)
+    defaults = sum(each.default for each in ports)
+    if defaults > 1:
+        return "only one port can be marked as default"
+    if ports and not defaults:
+        return "one of the Ports must be marked as Default"
+    if port not in (0, usual_port(ports, port)):
+        return "Port and the default one of Ports must be the same"
+    return ""
+
+
+def weights_error(weights: Weights | None) -> str:
+    if weights is None:
+        return ""
+    if weights.passing < 1:
+        return "Passing must be greater than 0"
+    if weights.warning < 0:
+        return "Warning must be greater or equal than 0"
+    if max(weights.passing, weights.warning) > WEIGHT_MAX:
+        return f"DNS Weight must be between 0 and {WEIGHT_MAX}"
+    return ""
+
+
+def metadata_error(pairs: Mapping[str, str], *, allow_reserved: bool = False) -> str:
+    """Return why `pairs` are invalid as metadata of a service or node, or ""."""
+    if len(pairs) > META_PAIRS_MAX:
+        return f"Node metadata cannot contain more than {META_PAIRS_MAX} key/value pairs"
+    for key, value in pairs.items():
+        if reason := _metadata_pair_error(key, value, allow_reserved):
+            return f"Couldn't load metadata pair ('{key}', '{value}'): {reason}"
+    return ""
+
+
+def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str:
+    if not key:
+        return "Key cannot be blank"
+    if _META_KEY.fullmatch(key) is None:
+        return "Key contains invalid characters"
+    if len(key) > META_KEY_LENGTH_MAX:
+        return f"Key is too long (limit: {META_KEY_LENGTH_MAX} characters)"
+    if key.startswith(META_RESERVED_PREFIX) and not allow_reserved:
+        return f"Key prefix '{META_RESERVED_PREFIX}' is reserved for internal use"
+    if len(value.encode(errors="replace")) > META_VALUE_LENGTH_MAX:
+        return f"Value is too long (limit: {META_VALUE_LENGTH_MAX} characters)"
+    return ""

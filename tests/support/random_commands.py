@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.state.base import FEATURE_LEVEL, Command
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
@@ -23,7 +23,6 @@ from registry.state.catalog.orders import (
     FILE,
     REMOVE,
     EndOrders,
-    GiveOrder,
     RegistrationSource,
     ReportSources,
 )

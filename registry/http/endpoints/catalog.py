@@ -52,8 +52,8 @@ from registry.http.shapes.catalog_views import (
     service_view,
 )
 from registry.state.base import ReadResult
-from registry.state.catalog.census import ListInstances
 from registry.state.catalog.queries import (
+    ListInstances,
     ListNodes,
     ListServices,
     NodeServices,

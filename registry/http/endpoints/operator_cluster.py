@@ -12,7 +12,7 @@ from registry.http.params import datacenter, read_options, read_response
 from registry.http.reads import ask
 from registry.server.autopilot import ServerHealth
 from registry.server.rpc.calls import AutopilotCall, TransferCall
-from registry.state.catalog.census import CountUsage, Usage
+from registry.state.catalog.queries import CountUsage, Usage
 
 routes = Routes()
 

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from registry.agent import prepared_queries
-from registry.config.definition_rules import metadata_error
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -67,6 +66,7 @@ from registry.state.prepared import (
     modifiable,
     query_error,
 )
+from registry.values.catalog import metadata_error
 from registry.values.durations import MILLISECOND, parse_duration
 from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery
 from registry.values.quote import quote

@@ -22,7 +22,7 @@ from registry.http.origin import REASON, with_origin
 from registry.http.params import datacenter, refuse_namespace
 from registry.http.reads import valid_text
 from registry.state.base import Command, ReadOptions
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.health import NodeHealth, NodeOverview
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
@@ -31,7 +31,6 @@ from registry.state.catalog.orders import (
     HTTP,
     REMOVE,
     AgentOrders,
-    GiveOrder,
     OrdersOfNode,
     RegistrationSource,
 )

@@ -12,7 +12,7 @@ from registry.http.operations import Operation
 from registry.http.options import DATACENTER, shows
 from registry.http.params import datacenter
 from registry.state.base import ReadOptions
-from registry.state.catalog.census import CountUsage
+from registry.state.catalog.queries import CountUsage
 from registry.state.kv import COUNTED_MAX, KvCount
 from registry.state.recent import LastChange, LastChanges
 

@@ -1,19 +1,81 @@
-"""Catalog commands that register or deregister a node together with its services and checks.
+"""The writes of the catalog: its commands, and the functions that keep its tables consistent.
 
-Agents use them to synchronize, and external tools to register services. The operations of a
-transaction (`txn`) write single records instead. Both call `nodes`, `services` and `checks`.
+Agents synchronize with `Register` and `Deregister`, and external tools register services with them.
+A transaction (`txn`) calls the functions for single records instead. Error texts are part of the
+API.
+
+The indexes (sent as `X-Consul-Index`):
+
+    nodes, services, checks    any change of that table
+    service.<name>             any change of the health of that service: an instance, its checks,
+                               its node, the node's checks. Deleted with the last instance
+    service_last_extinction    a service lost its last instance. Reads of an unknown service return
+                               it; if it was never raised, the highest index of the tables
+
+Writing a record that is already there changes no index and touches no topic.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import Any, ClassVar
+
+import msgspec
+
+from registry.state import sessions
 from registry.state.base import Command, Refused, Transaction
-from registry.state.catalog.checks import delete_check, set_check
-from registry.state.catalog.nodes import delete_node, set_node
-from registry.state.catalog.records import get_node
-from registry.state.catalog.rules import node_error, prepare_check, prepare_service
-from registry.state.catalog.services import delete_service, set_service
-from registry.state.catalog.writes import is_same
-from registry.values.catalog import Check, Node, Service
+from registry.state.catalog import coordinates, orders
+from registry.state.catalog.records import (
+    CHECKS,
+    CHECKS_BY_SERVICE,
+    CHECKS_BY_STATE,
+    CONNECT,
+    EXTINCTION_INDEX,
+    INSTANCE_CHECKS,
+    INSTANCES,
+    NODE_CHECKS,
+    NODE_IDS,
+    NODES,
+    SERVICES,
+    NodeChecksOf,
+    NodeName,
+    Pointer,
+    checks_of_instance,
+    checks_of_node,
+    connect_topic,
+    fold,
+    get_check,
+    get_node,
+    get_node_by_id,
+    get_service,
+    instances_topic,
+    node_checks_topic,
+    node_level_checks,
+    node_services_topic,
+    node_topic,
+    service_checks_topic,
+    service_index,
+    service_topic,
+    services_of_node,
+    state_checks_topic,
+)
+from registry.state.mesh.proxy_rules import mesh_error
+from registry.state.topics import table_topic
+from registry.storage.store import prefix_stop
+from registry.values.catalog import (
+    CRITICAL,
+    SERF_CHECK_ID,
+    Check,
+    CheckSpec,
+    Node,
+    Service,
+    Weights,
+    metadata_error,
+    ports_error,
+    usual_port,
+    weights_error,
+)
+from registry.values.uuids import strict_uuid_error
 
 
 class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
@@ -36,18 +98,11 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     checks: tuple[Check, ...] = ()
 
     def apply(self, tx: Transaction) -> bool | Refused:
-        steps = (self._check_arguments, self._apply_node, self._apply_service, self._apply_checks)
-        for step in steps:
-            if (refused := step(tx)) is not None:
-                return refused
-        return True
-
-    def _check_arguments(self, tx: Transaction) -> Refused | None:
-        if (refused := node_error(self.node, self.id)) is not None:
+        if refused := node_refusal(self.node, self.id):
             return refused
         if not self.address and not self.skip_node_update:
             return Refused("Must provide address if SkipNodeUpdate is not set")
-        return None
+        return self._apply_node(tx) or self._apply_service(tx) or self._apply_checks(tx) or True
 
     def _apply_node(self, tx: Transaction) -> Refused | None:
         existing = get_node(tx, self.node)
@@ -62,7 +117,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             tagged_addresses=tagged_addresses,
             meta=meta,
         )
-        if existing is not None and (self.skip_node_update or is_same(node, existing)):
+        if existing is not None and (self.skip_node_update or _is_same(node, existing)):
             return None
         refused = set_node(tx, node)
         return refused and Refused(f"failed inserting node: {refused.reason}")
@@ -73,12 +128,17 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         service = prepare_service(self.service)
         if isinstance(service, Refused):
             return service
-        refused = set_service(tx, self.node, service)
+        refused = set_service(tx, msgspec.structs.replace(service, node=self.node))
         return refused and Refused(f"failed inserting service: {refused.reason}")
 
     def _apply_checks(self, tx: Transaction) -> Refused | None:
         for given in self.checks:
-            check = prepare_check(given, self.node)
+            check = msgspec.structs.replace(
+                given,
+                check_id=given.check_id or given.name,
+                node=given.node or self.node,
+                type=given.type or _check_type(given.definition),
+            )
             if check.node != self.node:
                 return Refused(f'check node "{check.node}" does not match node "{self.node}"')
             if (refused := set_check(tx, check)) is not None:
@@ -106,3 +166,373 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
         else:
             delete_node(tx, self.node)
         return True
+
+
+class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
+    """Store an order for the agent of a node.
+
+    Returns its index, or `Refused` if the node or service does not exist. A service to remove is
+    deleted from the catalog immediately.
+    """
+
+    level: ClassVar[int] = 3
+
+    node: str
+    service_id: str = ""
+    kind: str
+    reason: str = ""
+
+    def apply(self, tx: Transaction) -> int | Refused:
+        node = get_node(tx, self.node)
+        if node is None:
+            return Refused(f"there is no node {self.node}", "not-found")
+        if self.service_id and get_service(tx, self.node, self.service_id) is None:
+            reason = f"there is no service with the id {self.service_id} on {node.node}"
+            return Refused(reason, "not-found")
+        orders.store_order(tx, node.node, self.service_id, self.kind, self.reason)
+        if self.kind == orders.REMOVE:
+            delete_service(tx, self.node, self.service_id)
+        return tx.index
+
+
+# Validation and defaults
+
+
+MISSING_NODE = Refused("Missing node registration")
+MISSING_SERVICE = Refused("Missing service registration")
+
+
+def node_refusal(node: str, node_id: str) -> Refused | None:
+    """The reason why a node cannot be registered with this name and id, or None."""
+    if not node:
+        return Refused("Must provide node")
+    if node_id and (error := strict_uuid_error(node_id)):
+        return Refused(f"Bad node ID: {error}")
+    return None
+
+
+def prepare_service(service: Service) -> Service | Refused:
+    """The service with defaults filled in, or the reason why it cannot be registered."""
+    kind = service.kind
+    if kind and (errors := mesh_error(kind, service.port, service.proxy, service.connect)):
+        return Refused(errors)
+    if service.ports:
+        if error := ports_error(service.ports, service.port):
+            return Refused(error)
+        service = msgspec.structs.replace(service, port=usual_port(service.ports, service.port))
+    if service.name and not service.id:
+        service = msgspec.structs.replace(service, id=service.name)
+    if service.id and not service.name:
+        return Refused("Must provide service name with ID")
+    if service.address in ("0.0.0.0", "::", "[::]"):
+        return Refused("Invalid service address")
+    return service
+
+
+def _check_type(spec: CheckSpec) -> str:
+    """The type of check that a definition describes: the first one that matches, or ""."""
+    timed = spec.interval_ns > 0
+    kinds = (
+        ("grpc", bool(spec.grpc) and timed),
+        ("http", bool(spec.http) and timed),
+        ("ttl", spec.ttl_ns > 0),
+        ("tcp", bool(spec.tcp) and timed),
+        ("udp", bool(spec.udp) and timed),
+        ("alias", bool(spec.alias_node or spec.alias_service)),
+        ("docker", bool(spec.script_args and spec.docker_container_id) and timed),
+        ("script", bool(spec.script_args)),
+    )
+    return next((kind for kind, fits in kinds if fits), "")
+
+
+# Nodes
+
+
+def set_node(tx: Transaction, node: Node) -> Refused | None:
+    """Create or replace a node.
+
+    A node with an id can change its name. It keeps its CreateIndex, but services and checks that
+    were registered under the old name are removed.
+    """
+    existing = get_node_by_id(tx, node.id) if node.id else None
+    if node.id and (existing is None or existing.node != node.node):
+        if error := _name_conflict(tx, node, allow_without_id=existing is None):
+            who = f'"{node.id}"' if existing is None else f'"{node.id}" ({node.address})'
+            return Refused(f"Error while renaming Node ID: {who}: {error}")
+        if existing is not None:
+            delete_node(tx, existing.node)
+    existing = existing or get_node(tx, node.node)
+    if not _is_same(node, existing):
+        _store_node(tx, tx.with_indexes(node, existing))
+    return None
+
+
+def _name_conflict(tx: Transaction, node: Node, *, allow_without_id: bool) -> str:
+    """The error text if a healthy node with another id has this name, or ""."""
+    other = get_node(tx, node.node)
+    if other is None or other.id == node.id or (not other.id and allow_without_id):
+        return ""
+    check = get_check(tx, other.node, SERF_CHECK_ID)
+    if check is None or check.status == CRITICAL:
+        return ""  # that node is not in the gossip pool or has failed there, so the name is free
+    return (
+        f"Node name {node.node} is reserved by node {other.id} with name {other.node} "
+        f"({other.address})"
+    )
+
+
+def _store_node(tx: Transaction, node: Node) -> None:
+    previous = get_node(tx, node.node)
+    if previous is not None and previous.id and fold(previous.id) != fold(node.id):
+        NODE_IDS.delete(tx, fold(previous.id))
+    if node.id:
+        NODE_IDS.put(tx, NodeName(node.node), fold(node.id))
+    NODES.put(tx, node, fold(node.node))
+    tx.raise_index("nodes")
+    tx.touch(table_topic("nodes"), node_topic(node.node))
+    for name in _service_names_on(tx, node.node):
+        _mark_instances_changed(tx, name)
+
+
+def delete_node(tx: Transaction, name: str) -> None:
+    """Remove a node with its services, checks, coordinates and sessions.
+
+    An unknown node changes nothing.
+    """
+    node = get_node(tx, name)
+    if node is None:
+        return
+    for service in list(services_of_node(tx, name)):
+        delete_service(tx, name, service.id)
+    for check in list(checks_of_node(tx, name)):
+        delete_check(tx, name, check.check_id)
+    coordinates.delete_coordinates(tx, name)
+    orders.delete_sources(tx, name)
+    if node.id:
+        NODE_IDS.delete(tx, fold(node.id))
+    NODES.delete(tx, fold(name))
+    tx.raise_index("nodes")
+    tx.touch(table_topic("nodes"), node_topic(name))
+    sessions.invalidate_sessions_of_node(tx, name)
+
+
+# Service instances
+
+
+def set_service(tx: Transaction, service: Service) -> Refused | None:
+    """Create or replace an instance on a registered node."""
+    node = service.node
+    existing = get_service(tx, node, service.id)
+    if error := metadata_error(dict(sorted((service.meta or {}).items()))):
+        return Refused(f"Invalid Service Meta for node {node} and serviceID {service.id}: {error}")
+    if get_node(tx, node) is None:
+        return MISSING_NODE
+    if not service.id:
+        return Refused("failed inserting service: object missing primary index")
+    # The agent rejects weights that are out of range; the catalog replaces them with the default.
+    weights = None if weights_error(service.weights) else service.weights
+    service = msgspec.structs.replace(service, weights=weights or Weights())
+    if not _is_same(service, existing):
+        _store_service(tx, tx.with_indexes(service, existing), existing)
+    return None
+
+
+def _store_service(tx: Transaction, service: Service, existing: Service | None) -> None:
+    if existing is not None:
+        _unlink_destination(tx, existing)
+        if fold(existing.name) != fold(service.name):
+            _rename_instance(tx, existing, service.name)
+    key = (fold(service.node), fold(service.id))
+    SERVICES.put(tx, service, *key)
+    INSTANCES.put(tx, service, fold(service.name), *key)
+    if destination := connect_destination(service):
+        CONNECT.put(tx, Pointer(service.node, service.id), fold(destination), *key)
+        tx.touch(connect_topic(destination))
+    tx.raise_index("services")
+    tx.touch(table_topic("services"), node_services_topic(service.node))
+    _mark_instances_changed(tx, service.name)
+
+
+def _rename_instance(tx: Transaction, service: Service, name: str) -> None:
+    """Move the checks to the new name. For readers of the old name, the instance is removed."""
+    key = (fold(service.node), fold(service.id))
+    for check in list(checks_of_instance(tx, service)):
+        INSTANCE_CHECKS.delete(tx, fold(service.name), *key, fold(check.check_id))
+        INSTANCE_CHECKS.put(tx, check, fold(name), *key, fold(check.check_id))
+    _unlink_instance(tx, service)
+
+
+def _unlink_destination(tx: Transaction, service: Service) -> None:
+    if destination := connect_destination(service):
+        CONNECT.delete(tx, fold(destination), fold(service.node), fold(service.id))
+        tx.touch(connect_topic(destination))
+
+
+def connect_destination(service: Service) -> str:
+    """The service for which this instance accepts mesh connections, or ""."""
+    if service.kind == "connect-proxy":
+        return str((service.proxy or {}).get("DestinationServiceName", ""))
+    return service.name if service.connect and service.connect.get("Native") else ""
+
+
+def delete_service(tx: Transaction, node: str, service_id: str) -> None:
+    """Remove an instance and its checks. An unknown instance changes nothing."""
+    service = get_service(tx, node, service_id)
+    if service is None:
+        return
+    for check in list(checks_of_instance(tx, service)):
+        delete_check(tx, node, check.check_id)
+    SERVICES.delete(tx, fold(node), fold(service_id))
+    _unlink_destination(tx, service)
+    tx.raise_index("checks")
+    tx.raise_index("services")
+    tx.touch(table_topic("services"), node_services_topic(node))
+    _unlink_instance(tx, service)
+
+
+def _unlink_instance(tx: Transaction, service: Service) -> None:
+    """Remove an instance from its service. The service's index is deleted with the last one."""
+    name = fold(service.name)
+    start, row = INSTANCES.key(name), INSTANCES.key(name, fold(service.node), fold(service.id))
+    tx.delete(row)
+    # Search behind the deleted row first. When a node is deleted, its instances are deleted in key
+    # order, and a search from the start would step over all of the deleted rows each time.
+    ranges = ((row, prefix_stop(start)), (start, row))
+    if any(next(tx.scan(*each, limit=1), None) is not None for each in ranges):
+        _mark_instances_changed(tx, name)
+        return
+    tx.drop_index(service_index(name))
+    tx.raise_index(EXTINCTION_INDEX)
+    tx.touch(service_topic(name), instances_topic(name))
+
+
+# Checks
+
+
+def set_check(tx: Transaction, check: Check) -> Refused | None:
+    """Create or replace a check of a registered node.
+
+    A critical check ends the sessions that depend on it.
+    """
+    existing = get_check(tx, check.node, check.check_id)
+    check = msgspec.structs.replace(check, status=check.status or CRITICAL)
+    if get_node(tx, check.node) is None:
+        return MISSING_NODE
+    if not check.check_id:
+        return Refused("failed inserting check: object missing primary index")
+    if check.service_id:
+        service = get_service(tx, check.node, check.service_id)
+        if service is None:
+            return MISSING_SERVICE
+        check = msgspec.structs.replace(check, service_name=service.name, service_tags=service.tags)
+    if existing is not None and existing.status != check.status:
+        tx.status_changes.append((fold(check.node), fold(check.check_id)))
+    if not _is_same(check, existing):
+        _store_check(tx, tx.with_indexes(check, existing), existing)
+    if check.status == CRITICAL:
+        sessions.invalidate_sessions_of_check(tx, check.node, check.check_id)
+    return None
+
+
+def _store_check(tx: Transaction, check: Check, existing: Check | None) -> None:
+    if existing is not None:
+        _unlink_check(tx, existing)
+        if fold(existing.service_id) != fold(check.service_id):
+            _mark_check_changed(tx, existing)  # the previous owner lost this check
+    key = (fold(check.node), fold(check.check_id))
+    CHECKS.put(tx, check, *key)
+    pointer = Pointer(check.node, check.check_id)
+    CHECKS_BY_STATE.put(tx, pointer, check.status, *key)
+    if check.service_name:
+        CHECKS_BY_SERVICE.put(tx, pointer, fold(check.service_name), *key)
+    if check.service_id:
+        INSTANCE_CHECKS.put(tx, check, *_instance_check_key(check, check.service_name))
+    else:
+        _put_node_level(tx, check.node, (*node_level_checks(tx, check.node), check))
+    _mark_check_changed(tx, check)
+
+
+def _instance_check_key(check: Check, service_name: str) -> tuple[str, str, str, str]:
+    return (fold(service_name), fold(check.node), fold(check.service_id), fold(check.check_id))
+
+
+def _put_node_level(tx: Transaction, node: str, checks: Iterable[Check]) -> None:
+    ordered = tuple(sorted(checks, key=lambda check: fold(check.check_id)))
+    if ordered:
+        NODE_CHECKS.put(tx, NodeChecksOf(ordered), fold(node))
+    else:
+        NODE_CHECKS.delete(tx, fold(node))
+
+
+def _unlink_check(tx: Transaction, check: Check) -> None:
+    """Remove a check from the index tables. The caller replaces or deletes the record itself."""
+    key = (fold(check.node), fold(check.check_id))
+    CHECKS_BY_STATE.delete(tx, check.status, *key)
+    tx.touch(state_checks_topic(check.status))
+    if check.service_name:
+        CHECKS_BY_SERVICE.delete(tx, fold(check.service_name), *key)
+        tx.touch(service_checks_topic(check.service_name))
+    if check.service_id:
+        # If the instance was renamed, its checks are already stored under the new name.
+        service = get_service(tx, check.node, check.service_id)
+        name = check.service_name if service is None else service.name
+        INSTANCE_CHECKS.delete(tx, *_instance_check_key(check, name))
+    else:
+        rest = node_level_checks(tx, check.node)
+        keep = [each for each in rest if fold(each.check_id) != fold(check.check_id)]
+        _put_node_level(tx, check.node, keep)
+
+
+def _mark_check_changed(tx: Transaction, check: Check) -> None:
+    """Raise the indexes and touch the topics of all answers that show this check."""
+    tx.raise_index("checks")
+    tx.touch(table_topic("checks"), node_checks_topic(check.node), state_checks_topic(check.status))
+    if check.service_name:
+        tx.touch(service_checks_topic(check.service_name))
+    if not check.service_id:
+        for name in _service_names_on(tx, check.node):
+            _mark_service_changed(tx, name)
+        return
+    service = get_service(tx, check.node, check.service_id)
+    _mark_service_changed(tx, check.service_name if service is None else service.name)
+
+
+def delete_check(tx: Transaction, node: str, check_id: str) -> None:
+    """Remove a check and end the sessions that depend on it. An unknown check changes nothing."""
+    check = get_check(tx, node, check_id)
+    if check is None:
+        return
+    _unlink_check(tx, check)
+    CHECKS.delete(tx, fold(node), fold(check_id))
+    _mark_check_changed(tx, check)
+    if not check.service_id:
+        tx.raise_index("services")  # as in Consul, although the services are the same
+    sessions.invalidate_sessions_of_check(tx, node, check_id)
+
+
+# Indexes
+
+
+def _is_same(new: Any, old: Any) -> bool:
+    """Whether `old` exists and equals `new` except for the indexes."""
+    if old is None:
+        return False
+    indexes = {"create_index": old.create_index, "modify_index": old.modify_index}
+    return bool(msgspec.structs.replace(new, **indexes) == old)
+
+
+def _mark_service_changed(tx: Transaction, name: str) -> None:
+    """Raise the index of a service's health and wake its readers."""
+    tx.raise_index(service_index(name))
+    tx.touch(service_topic(name))
+
+
+def _mark_instances_changed(tx: Transaction, name: str) -> None:
+    """Like `_mark_service_changed`, but also wakes readers that do not read checks."""
+    _mark_service_changed(tx, name)
+    tx.touch(instances_topic(name))
+
+
+def _service_names_on(tx: Transaction, node: str) -> list[str]:
+    """The lower-case names of all services on a node, sorted."""
+    return sorted({fold(service.name) for service in services_of_node(tx, node)})

@@ -31,15 +31,13 @@ from registry.state.catalog.records import (
     fold,
     get_check,
     get_node,
-    node_level_checks,
-    services_of_node,
-)
-from registry.state.catalog.topics import (
     node_checks_topic,
+    node_level_checks,
     node_services_topic,
     node_topic,
     service_checks_topic,
     service_topic,
+    services_of_node,
     state_checks_topic,
 )
 from registry.state.mesh.entries import ingress_gateways_of, services_of_gateway

@@ -1,67 +1,26 @@
-"""Finds nodes and service instances for catalog listings, health reads and prepared queries.
+"""Finds service instances for catalog listings, health reads and prepared queries.
 
-For each lookup there are functions for its index and for its topics.
+The lookup has functions for its index and for its topics.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-import msgspec
-
 from registry.state.base import max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
-    NODE_IDS,
-    NodeName,
+    connect_topic,
     fold,
-    get_node,
     get_service,
     instances_of,
     service_index,
-)
-from registry.state.catalog.topics import (
-    connect_topic,
-    node_services_topic,
-    node_topic,
     service_topic,
 )
-from registry.state.topics import Topic, table_topic
+from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.catalog import Node, Service
-
-
-def find_node(reader: Reader, name_or_id: str) -> Node | None:
-    """The node with this name, or the only node whose id starts with this text.
-
-    An id prefix needs at least two digits.
-    """
-    node = get_node(reader, name_or_id)
-    if node is not None or len(name_or_id) < 2:
-        return node
-    prefix = fold(name_or_id)
-    prefix = prefix[: len(prefix) // 2 * 2]  # the API compares whole bytes of the UUID
-    start = NODE_IDS.prefix + prefix.encode("utf-8", "surrogateescape")
-    stop = start + b"\xff"
-    found = [raw for _, raw in reader.scan(start, stop, limit=2)]
-    if len(found) != 1:
-        return None
-    return get_node(reader, msgspec.msgpack.decode(found[0], type=NodeName).node)
-
-
-def node_topics(reader: Reader, name_or_id: str) -> tuple[Topic, ...]:
-    """The topics of `find_node` and of the services on the node that it finds."""
-    node = find_node(reader, name_or_id)
-    if node is None and len(name_or_id) < 2:
-        return (node_topic(name_or_id),)
-    if node is None:
-        return (table_topic("nodes"),)
-    services = node_services_topic(node.node)
-    if fold(node.node) == fold(name_or_id):
-        return (node_topic(node.node), services)
-    # Another node may take this name, or register with an id that starts with the same digits.
-    return (table_topic("nodes"), services)
+from registry.values.catalog import Service
 
 
 def find_instances(reader: Reader, name: str, *, connect: bool) -> list[Service]:

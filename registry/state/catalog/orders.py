@@ -17,9 +17,8 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.catalog.records import fold, get_node, get_service
-from registry.state.catalog.services import delete_service
+from registry.state.base import Command, Query, Transaction, max_index
+from registry.state.catalog.records import fold, get_node
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -83,47 +82,21 @@ def _mark_changed(tx: Transaction, node: str) -> None:
     tx.touch(orders_topic(node))
 
 
-class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
-    """Store an order for the agent of a node.
-
-    Returns its index, or `Refused` if the node or service does not exist. A service to remove is
-    deleted from the catalog immediately.
-    """
-
-    level: ClassVar[int] = 3
-
-    node: str
-    service_id: str = ""
-    kind: str
-    reason: str = ""
-
-    def apply(self, tx: Transaction) -> int | Refused:
-        node = get_node(tx, self.node)
-        if node is None:
-            return Refused(f"there is no node {self.node}", "not-found")
-        if self.service_id and get_service(tx, self.node, self.service_id) is None:
-            reason = f"there is no service with the id {self.service_id} on {node.node}"
-            return Refused(reason, "not-found")
-        _delete_expired_orders(tx)
-        order = Order(
-            node=node.node,
-            service_id=self.service_id,
-            kind=self.kind,
-            reason=self.reason,
-            due_ms=tx.now_ms + ORDER_TTL_MS,
-            modify_index=tx.index,
-        )
-        ORDERS.put(tx, order, fold(self.node), self.service_id)
-        _mark_changed(tx, self.node)
-        if self.kind == REMOVE:
-            delete_service(tx, self.node, self.service_id)
-        return tx.index
-
-
-def _delete_expired_orders(tx: Transaction) -> None:
+def store_order(tx: Transaction, node: str, service_id: str, kind: str, reason: str) -> None:
+    """Store an order (`commands.GiveOrder`), and delete the expired ones."""
     for order in list(ORDERS.scan(tx)):
         if order.due_ms <= tx.now_ms:
             _delete_order(tx, order)
+    order = Order(
+        node=node,
+        service_id=service_id,
+        kind=kind,
+        reason=reason,
+        due_ms=tx.now_ms + ORDER_TTL_MS,
+        modify_index=tx.index,
+    )
+    ORDERS.put(tx, order, fold(node), service_id)
+    _mark_changed(tx, node)
 
 
 def _delete_order(tx: Transaction, order: Order) -> None:

@@ -1,10 +1,11 @@
-"""Catalog listings of nodes and services.
+"""Queries of the catalog that list, count and find nodes and services.
 
 `near` sorts the result by the estimated round-trip time from that node; "" keeps the order by name.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import ClassVar
 
@@ -14,18 +15,31 @@ from registry.state.base import Query, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
     find_instances,
-    find_node,
     has_meta,
     has_tags,
     instance_topics,
     instances_index,
-    node_topics,
 )
-from registry.state.catalog.records import INSTANCES, NODES, get_node, services_of_node
-from registry.state.catalog.topics import instances_topic
+from registry.state.catalog.records import (
+    INSTANCES,
+    NODE_IDS,
+    NODES,
+    SERVICES,
+    fold,
+    get_node,
+    instances_topic,
+    node_services_topic,
+    node_topic,
+    services_of_node,
+)
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import Node, Service
+
+#: The servers' own service. It does not count as billable.
+_OWN_SERVICE = "consul"
+
+_TOPICS = (table_topic("services"), table_topic("nodes"))
 
 
 class ServiceInstance(msgspec.Struct, frozen=True, gc=False):
@@ -76,12 +90,7 @@ class ListServices(Query, tag="catalog-services", frozen=True, kw_only=True):
     def _services(self, reader: Reader) -> Iterable[Service]:
         if not self.node_meta:
             return INSTANCES.scan(reader)
-        return (
-            service
-            for node in NODES.scan(reader)
-            if has_meta(node.meta, self.node_meta)
-            for service in services_of_node(reader, node.node)
-        )
+        return (each.service for each in _instances_on_nodes(reader, self.node_meta))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (table_topic("services"), *((table_topic("nodes"),) if self.node_meta else ()))
@@ -144,4 +153,123 @@ class NodeServices(Query, tag="catalog-node", frozen=True, kw_only=True):
         return index, NodeServicesResult(node, list(services_of_node(reader, node.node)))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return node_topics(reader, self.node)
+        node = find_node(reader, self.node)
+        if node is None and len(self.node) < 2:
+            return (node_topic(self.node),)
+        if node is None:
+            return (table_topic("nodes"),)
+        services = node_services_topic(node.node)
+        if fold(node.node) == fold(self.node):
+            return (node_topic(node.node), services)
+        # Another node may take this name, or register with an id that starts with the same digits.
+        return (table_topic("nodes"), services)
+
+
+def find_node(reader: Reader, name_or_id: str) -> Node | None:
+    """The node with this name, or the only node whose id starts with this text.
+
+    An id prefix needs at least two digits.
+    """
+    node = get_node(reader, name_or_id)
+    if node is not None or len(name_or_id) < 2:
+        return node
+    prefix = fold(name_or_id)
+    prefix = prefix[: len(prefix) // 2 * 2]  # the API compares whole bytes of the UUID
+    start = NODE_IDS.prefix + prefix.encode("utf-8", "surrogateescape")
+    found = [NODE_IDS.decode(raw) for _, raw in reader.scan(start, start + b"\xff", limit=2)]
+    return get_node(reader, found[0].node) if len(found) == 1 else None
+
+
+class ListInstances(Query, tag="catalog-instances", frozen=True, kw_only=True):
+    """The instances on all nodes that have every key/value pair of `node_meta`:
+    `list[ServiceInstance]`."""
+
+    tells_consistency: ClassVar[bool] = True
+
+    node_meta: dict[str, str] = msgspec.field(default_factory=dict)
+
+    def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
+        found = list(_instances_on_nodes(reader, self.node_meta))
+        return max_index(reader, "services", "nodes"), found
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return _TOPICS
+
+
+def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[ServiceInstance]:
+    for node in NODES.scan(reader):
+        if has_meta(node.meta, node_meta):
+            for service in services_of_node(reader, node.node):
+                yield ServiceInstance(node, service)
+
+
+class Usage(msgspec.Struct, frozen=True, kw_only=True):
+    """Numbers of nodes, service names and service instances.
+
+    `by_kind` counts the instances of mesh proxies and gateways by kind, `native` the instances that
+    support the mesh protocol without a proxy. `billable` are the ordinary instances (no proxy, no
+    gateway) except the servers' own.
+    """
+
+    nodes: int
+    services: int
+    instances: int
+    native: int
+    billable: int
+    by_kind: dict[str, int]
+
+
+class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
+    """The numbers of nodes, services and instances: `Usage`."""
+
+    def run(self, reader: Reader) -> tuple[int, Usage]:
+        names = set()
+        kinds: Counter[str] = Counter()
+        native = own = 0
+        for service in INSTANCES.scan(reader):
+            names.add(service.name)
+            kinds[service.kind] += 1
+            native += bool(service.connect and service.connect.get("Native"))
+            own += service.name == _OWN_SERVICE
+        usage = Usage(
+            nodes=sum(1 for _ in NODES.scan(reader)),
+            services=len(names),
+            instances=kinds.total(),
+            native=native,
+            billable=kinds.pop("", 0) - own,
+            by_kind=dict(kinds),
+        )
+        return max_index(reader, "services", "nodes"), usage
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return _TOPICS
+
+
+class AddressOwners(msgspec.Struct, frozen=True):
+    """Names of the nodes with an address, and of the services that were registered with it."""
+
+    nodes: list[str]
+    services: list[str]
+
+
+class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
+    """The owners of an IP address as an `AddressOwners`, in the order of node names.
+
+    The address must be spelled as in the registration. The query scans the tables and decodes only
+    records whose bytes contain the address. An index of addresses would slow down every
+    registration, and only the rare PTR queries of DNS need it.
+    """
+
+    address: str
+
+    def run(self, reader: Reader) -> tuple[int, AddressOwners]:
+        wanted = self.address.encode("utf-8", "replace")
+        nodes = [NODES.decode(raw) for _, raw in NODES.scan_raw(reader) if wanted in raw]
+        services = [SERVICES.decode(raw) for _, raw in SERVICES.scan_raw(reader) if wanted in raw]
+        return max_index(reader, "nodes", "services"), AddressOwners(
+            [node.node for node in nodes if node.address == self.address],
+            [service.name for service in services if service.address == self.address],
+        )
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return _TOPICS

@@ -1,4 +1,4 @@
-"""The catalog's tables of nodes, services and checks, and functions to read them.
+"""The catalog's tables of nodes, services and checks, with their lookups and topics.
 
 Lookups ignore the case of names and ids, as the API does; the records keep the original spelling.
 Each read of the API is one range or one key of these tables:
@@ -15,8 +15,7 @@ Each read of the API is one range or one key of these tables:
     catalog.checks-state     state, node, check id         -> Pointer
 
 So reading the health of a service costs two ranges, and two keys for each node that runs it,
-however large the catalog is. Only `nodes`, `services` and `checks` write these tables and keep
-them consistent.
+however large the catalog is. Only `commands` writes these tables and keeps them consistent.
 """
 
 from __future__ import annotations
@@ -26,6 +25,7 @@ from collections.abc import Iterator
 import msgspec
 
 from registry.state.tables import Table
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check, Node, Service
 
@@ -114,3 +114,41 @@ def service_index(name: str) -> str:
 
 #: Raised when any service loses its last instance. Readers of an unknown service see this index.
 EXTINCTION_INDEX = "service_last_extinction"
+
+
+# Topics: writes touch them, and blocking reads wait for them.
+
+
+def node_topic(name: str) -> Topic:
+    return ("node", fold(name))
+
+
+def node_services_topic(name: str) -> Topic:
+    return ("node-services", fold(name))
+
+
+def service_topic(name: str) -> Topic:
+    """Touched by any change of a service's health, together with the index `service.<name>`."""
+    return ("service", fold(name))
+
+
+def instances_topic(name: str) -> Topic:
+    """Touched when the service's instances or their nodes change, but not their checks."""
+    return ("instances", fold(name))
+
+
+def connect_topic(destination: str) -> Topic:
+    """Touched when the set of mesh proxies for a service changes."""
+    return ("connect", fold(destination))
+
+
+def node_checks_topic(node: str) -> Topic:
+    return ("checks-node", fold(node))
+
+
+def service_checks_topic(name: str) -> Topic:
+    return ("checks-service", fold(name))
+
+
+def state_checks_topic(state: str) -> Topic:
+    return ("checks-state", state)

@@ -11,8 +11,7 @@ import msgspec
 from registry.state.base import Listing, Rows
 from registry.state.catalog.health import AllHealth, InstanceHealth, ServiceHealth
 from registry.state.catalog.lookup import instance_topics
-from registry.state.catalog.records import fold
-from registry.state.catalog.topics import service_topic
+from registry.state.catalog.records import fold, service_topic
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 

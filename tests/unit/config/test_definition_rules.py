@@ -7,7 +7,6 @@ import pytest
 from registry.config.definition_rules import (
     DefinitionRefused,
     check_error,
-    metadata_error,
     service_warnings,
     validate_check,
     validate_script_permission,
@@ -15,7 +14,7 @@ from registry.config.definition_rules import (
     with_minimums,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition
-from registry.values.catalog import ServiceAddress, Weights
+from registry.values.catalog import ServiceAddress, Weights, metadata_error
 from registry.values.durations import MINUTE, SECOND
 
 TTL = CheckDefinition(name="x", ttl_ns=SECOND)

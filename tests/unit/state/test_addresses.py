@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from registry.state.catalog.addresses import AddressOwners, FindAddress
 from registry.state.catalog.commands import Register
+from registry.state.catalog.queries import AddressOwners, FindAddress
 from registry.values.catalog import Service
 from support.state import Replica
 

@@ -11,20 +11,18 @@ from hypothesis import strategies as st
 
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog import records
-from registry.state.catalog.checks import cas_check, delete_check_cas
-from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.health import NodeChecks, ServiceHealth
-from registry.state.catalog.nodes import cas_node, delete_node_cas
-from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
-from registry.state.catalog.records import get_check, get_node, get_service
-from registry.state.catalog.services import (
-    cas_service,
+from registry.state.catalog.commands import (
+    Deregister,
+    Register,
     connect_destination,
-    delete_service_cas,
     set_service,
 )
+from registry.state.catalog.health import NodeChecks, ServiceHealth
+from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
+from registry.state.catalog.records import get_check, get_node, get_service
 from registry.state.sessions import SessionCreate, SessionInfo
 from registry.state.topics import Topic
+from registry.state.txn import CheckOperation, NodeOperation, ServiceOperation, Txn, TxnOperation
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader
 from registry.values.catalog import Check, CheckSpec, Node, Service, Weights
@@ -486,6 +484,12 @@ def test_a_session_ends_with_its_node_or_check(replica: Replica, end: Command, a
 # Operations of a transaction
 
 
+def succeeds(tx: Transaction, operation: TxnOperation) -> bool:
+    errors = Txn(operations=(operation,)).apply(tx).errors
+    assert all(error.what.endswith("index is stale") for error in errors)
+    return not errors
+
+
 def transaction(replica: Replica) -> Transaction:
     return Transaction(replica.machine.reader, index=replica.index + 1)
 
@@ -501,12 +505,31 @@ def transaction(replica: Replica) -> Transaction:
 def test_compare_and_set(replica: Replica, index: int, done: bool) -> None:
     replica.apply(node(service=web(), checks=(check(),)))
     tx = transaction(replica)
-    assert cas_node(tx, Node(node="n1", address="10.0.0.9", modify_index=index)) is done
-    assert cas_service(tx, "n1", web(port=9, modify_index=index)) is done
-    assert cas_check(tx, check(node="n1", output="x", modify_index=index)) is done
-    assert delete_check_cas(transaction(replica), "n1", "c1", index) is done
-    assert delete_service_cas(transaction(replica), "n1", "s1", index) is done
-    assert delete_node_cas(transaction(replica), "n1", index) is done
+    assert (
+        succeeds(
+            tx,
+            NodeOperation(verb="cas", node=Node(node="n1", address="10.0.0.9", modify_index=index)),
+        )
+        is done
+    )
+    assert (
+        succeeds(
+            tx, ServiceOperation(verb="cas", node="n1", service=web(port=9, modify_index=index))
+        )
+        is done
+    )
+    assert (
+        succeeds(
+            tx, CheckOperation(verb="cas", check=check(node="n1", output="x", modify_index=index))
+        )
+        is done
+    )
+    for deletion in (
+        CheckOperation(verb="delete-cas", check=check(node="n1", modify_index=index)),
+        ServiceOperation(verb="delete-cas", node="n1", service=web(modify_index=index)),
+        NodeOperation(verb="delete-cas", node=Node(node="n1", modify_index=index)),
+    ):
+        assert succeeds(transaction(replica), deletion) is done
 
 
 @pytest.mark.parametrize(
@@ -515,14 +538,29 @@ def test_compare_and_set(replica: Replica, index: int, done: bool) -> None:
 def test_compare_and_set_of_a_missing_record(replica: Replica, index: int, done: bool) -> None:
     replica.apply(node())
     tx = transaction(replica)
-    assert cas_node(tx, Node(node="n9", address="10.0.0.9", modify_index=index)) is done
-    assert cas_service(tx, "n1", web(modify_index=index)) is done
-    assert cas_check(tx, check(node="n1", modify_index=index)) is done
-    assert delete_node_cas(tx, "none", index) is False
+    assert (
+        succeeds(
+            tx,
+            NodeOperation(verb="cas", node=Node(node="n9", address="10.0.0.9", modify_index=index)),
+        )
+        is done
+    )
+    assert (
+        succeeds(tx, ServiceOperation(verb="cas", node="n1", service=web(modify_index=index)))
+        is done
+    )
+    assert (
+        succeeds(tx, CheckOperation(verb="cas", check=check(node="n1", modify_index=index))) is done
+    )
+    assert not succeeds(
+        tx, NodeOperation(verb="delete-cas", node=Node(node="none", modify_index=index))
+    )
 
 
 def test_a_service_needs_its_node(replica: Replica) -> None:
-    assert set_service(transaction(replica), "none", web()) == Refused("Missing node registration")
+    assert set_service(transaction(replica), web(node="none")) == Refused(
+        "Missing node registration"
+    )
 
 
 # Mesh proxies

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from registry.state.base import Refused
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
@@ -14,7 +14,6 @@ from registry.state.catalog.orders import (
     REMOVE,
     AgentOrders,
     EndOrders,
-    GiveOrder,
     OrdersOfNode,
     RegistrationSource,
     ReportSources,

@@ -9,7 +9,7 @@ import pytest
 
 from registry.state import kv, recent
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.topics import service_topic
+from registry.state.catalog.records import service_topic
 from registry.state.kv import KvDeleteTree, KvSet
 from registry.state.recent import ChangedAfter, Followed, RecentChanges, RecentKind
 from registry.state.topics import ALL, Topic, kv_topic, kv_tree_topic, table_topic

@@ -10,7 +10,7 @@ import pytest
 
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command, Query, Refused
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.health import (
     AllHealth,
@@ -20,13 +20,7 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.orders import (
-    BEGIN_MAINTENANCE,
-    FILE,
-    GiveOrder,
-    RegistrationSource,
-    ReportSources,
-)
+from registry.state.catalog.orders import BEGIN_MAINTENANCE, FILE, RegistrationSource, ReportSources
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.changes import Cursor
 from registry.state.dump import Pair

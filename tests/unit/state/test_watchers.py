@@ -23,8 +23,6 @@ import pytest
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
 from registry.state.base import Command, Query
-from registry.state.catalog.addresses import FindAddress
-from registry.state.catalog.census import CountUsage, ListInstances
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.flapping import FlappingChecks
 from registry.state.catalog.health import (
@@ -38,7 +36,15 @@ from registry.state.catalog.health import (
     ServiceHealth,
 )
 from registry.state.catalog.orders import OrdersOfNode
-from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
+from registry.state.catalog.queries import (
+    CountUsage,
+    FindAddress,
+    ListInstances,
+    ListNodes,
+    ListServices,
+    NodeServices,
+    ServiceNodes,
+)
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.kv import KvCount, KvGet, KvKeys, KvList, KvReap
 from registry.state.locks import HeldLocks, LockWaits

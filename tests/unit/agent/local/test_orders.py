@@ -12,6 +12,7 @@ from registry.agent.local.orders import Orders
 from registry.agent.local.state import LocalState
 from registry.errors import RemoteProtocolError, ServerTooOld, StorageError
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.catalog.commands import GiveOrder
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
@@ -19,7 +20,6 @@ from registry.state.catalog.orders import (
     HTTP,
     REMOVE,
     AgentOrders,
-    GiveOrder,
     OrdersOfNode,
     RegistrationSource,
     ReportSources,
