@@ -65,13 +65,14 @@ from registry.dns.records import (
 from registry.dns.rules import Rules
 from registry.errors import NoPath
 from registry.state.base import Query
-from registry.state.catalog.health import IngressHealth, InstanceHealth, ServiceHealth
+from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.queries import (
     AddressOwners,
     FindAddress,
     NodeServices,
     NodeServicesResult,
 )
+from registry.state.mesh.entries import IngressHealth
 from registry.state.prepared import ExecuteQuery, Execution
 from registry.values.catalog import Node
 from registry.values.durations import SECOND, parse_duration

@@ -14,7 +14,8 @@ from __future__ import annotations
 from registry.http.options import INDEX_HEADERS, READ
 from registry.http.params import read_options
 from registry.state.base import ReadOptions, ReadResult
-from registry.state.kv import KvEntry, KvGet, KvKeys, KvList
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvEntry, KvGet
 
 __all__ = [
     "INDEX_HEADERS",

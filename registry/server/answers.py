@@ -18,7 +18,7 @@ from registry.raft.messages import VotingRole
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PeersAnswer, peers_answer
 from registry.server.rpc import calls
-from registry.state.dump import StateDump
+from registry.state.backup.dump import StateDump
 from registry.values.gossip_keys import PoolKeys
 
 if TYPE_CHECKING:

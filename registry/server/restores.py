@@ -1,8 +1,8 @@
 """An operator's restore of the whole state: sending the snapshot, and the leader's part.
 
-`registry.state.restore` describes all steps. The leader reads every row of the staged state before
-it proposes the switch, so that no server gets a state that it cannot use. It also drops the pieces
-of an abandoned restore.
+`registry.state.backup.restore` describes all steps. The leader reads every row of the staged state
+before it proposes the switch, so that no server gets a state that it cannot use. It also drops the
+pieces of an abandoned restore.
 """
 
 from __future__ import annotations
@@ -17,10 +17,9 @@ from typing import IO, Any, Final
 import msgspec
 
 from registry.background import in_background
-from registry.state.base import Command, Refused
-from registry.state.dump import BadDump
-from registry.state.machine import KEEPERS, StateMachine
-from registry.state.restore import (
+from registry.state.backup.dump import BadDump
+from registry.state.backup.old_commands import FinishRestore, StageRestore
+from registry.state.backup.restore import (
     CONFLICT,
     PIECE_BYTES,
     TOPIC,
@@ -30,8 +29,9 @@ from registry.state.restore import (
     chained,
     restore_progress,
 )
-from registry.state.restore_v1 import FinishRestore, StageRestore
-from registry.state.rows import BadRow
+from registry.state.backup.rows import BadRow
+from registry.state.base import Command, Refused
+from registry.state.machine import KEEPERS, StateMachine
 from registry.state.topics import ALL
 
 logger = logging.getLogger("registry.server.restores")

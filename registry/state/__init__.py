@@ -7,27 +7,3 @@ DESIGN.md gives the reasons.
 Each family (`kv`, `sessions`, `locks`, `txn`, …) defines its records, commands and queries in one
 module; the catalog has a package, `catalog`. All build on `base`, `tables` and `topics`.
 """
-
-from registry.state.base import (
-    Command,
-    Query,
-    ReadOptions,
-    ReadResult,
-    Refused,
-    Transaction,
-    max_index,
-)
-from registry.state.topics import ALL, Topic, TopicHub
-
-__all__ = [
-    "ALL",
-    "Command",
-    "Query",
-    "ReadOptions",
-    "ReadResult",
-    "Refused",
-    "Topic",
-    "TopicHub",
-    "Transaction",
-    "max_index",
-]

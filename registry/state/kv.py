@@ -23,17 +23,16 @@ client waits until its timeout. `kv-trees` prevents this.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import ClassVar, Final
 
 import msgspec
 
-from registry.state.base import Command, Listing, Query, Transaction, max_index
+from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.level import has_level
-from registry.state.rows import any_row, u64_row
-from registry.state.tables import prefixes_of
-from registry.state.topics import Topic, kv_prefix_topic, kv_topic, kv_tree_topic, table_topic
+from registry.state.tables import any_row, prefixes_of, rows_under, u64_row
+from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Unsigned
@@ -88,12 +87,6 @@ class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     value: bytes
 
 
-class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The first field of a `KvEntry`. Decoding only this field does not copy the value."""
-
-    modify_index: int
-
-
 class Tombstone(msgspec.Struct, frozen=True, array_like=True):
     """A deletion at `index`. It is removed at `due_ms`."""
 
@@ -112,7 +105,6 @@ KvPair = tuple[bytes, KvEntry]
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_entry = msgspec.msgpack.Decoder(KvEntry).decode
-_decode_entry_index = msgspec.msgpack.Decoder(_EntryIndex).decode
 _decode_tombstone = msgspec.msgpack.Decoder(Tombstone).decode
 _decode_release = msgspec.msgpack.Decoder(Release).decode
 
@@ -157,7 +149,7 @@ def get_entry(reader: Reader, key: bytes) -> KvEntry | None:
 
 
 def list_entries(reader: Reader, prefix: bytes) -> Iterator[KvPair]:
-    for key, raw in _scan(reader, ENTRIES, prefix):
+    for key, raw in rows_under(reader, ENTRIES, prefix):
         yield key, decode_entry(raw)
 
 
@@ -176,7 +168,7 @@ def prefix_index(reader: Reader, prefix: bytes, highest_entry: int) -> int:
     if not prefix:
         return table_index(reader)
     highest = highest_entry
-    for _, raw in _scan(reader, _TOMBSTONES, prefix):
+    for _, raw in rows_under(reader, _TOMBSTONES, prefix):
         highest = max(highest, _decode_tombstone(raw).index)
     if not highest:
         return table_index(reader)
@@ -187,12 +179,6 @@ def _covering_tree_index(reader: Reader, prefix: bytes) -> int:
     """The index of the last deletion of a tree that contains `prefix`, or 0 if unknown."""
     trees = prefixes_of(reader, _TREES, prefix)
     return max((_decode_tombstone(raw).index for raw in trees), default=0)
-
-
-def _scan(reader: Reader, table: bytes, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    start, cut = table + prefix, len(table)
-    for key, raw in reader.scan(start, prefix_stop(start)):
-        yield key[cut:], raw
 
 
 # Writing: functions for the commands of this and other families. They raise the indexes and touch
@@ -590,71 +576,3 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_topic(self.key),)
-
-
-class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
-    """All entries whose key starts with `prefix`, with their keys, in key order."""
-
-    prefix: bytes = b""
-
-    def run(self, reader: Reader) -> tuple[int, list[KvPair]]:
-        return super().run(reader)
-
-    def rows(self, reader: Reader) -> Generator[KvPair, None, int]:
-        highest = 0
-        for pair in list_entries(reader, self.prefix):
-            highest = max(highest, pair[1].modify_index)
-            yield pair
-        return prefix_index(reader, self.prefix, highest)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (kv_prefix_topic(self.prefix),)
-
-
-#: Counting more keys takes too long.
-COUNTED_MAX: Final = 10_000
-
-
-class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
-    """The number of keys, at most `COUNTED_MAX`."""
-
-    def run(self, reader: Reader) -> tuple[int, int]:
-        rows = reader.scan(ENTRIES, prefix_stop(ENTRIES), limit=COUNTED_MAX)
-        return table_index(reader), sum(1 for _ in rows)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (kv_prefix_topic(b""),)
-
-
-class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
-    """The keys that start with `prefix`, in order.
-
-    With a `separator`, each key is cut after its first occurrence behind the prefix, and duplicates
-    are removed.
-    """
-
-    prefix: bytes = b""
-    separator: bytes = b""
-
-    def run(self, reader: Reader) -> tuple[int, list[bytes]]:
-        return super().run(reader)
-
-    def rows(self, reader: Reader) -> Generator[bytes, None, int]:
-        last: bytes | None = None
-        highest = 0
-        for key, raw in _scan(reader, ENTRIES, self.prefix):
-            highest = max(highest, _decode_entry_index(raw).modify_index)
-            name = self._cut(key)
-            if name != last:
-                yield name
-                last = name
-        return prefix_index(reader, self.prefix, highest)
-
-    def _cut(self, key: bytes) -> bytes:
-        if not self.separator:
-            return key
-        at = key.find(self.separator, len(self.prefix))
-        return key if at < 0 else key[: at + len(self.separator)]
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (kv_prefix_topic(self.prefix),)

@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from registry.state.base import Command, Transaction
-from registry.state.rows import u64_row
+from registry.state.tables import u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned

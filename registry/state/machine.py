@@ -23,20 +23,22 @@ from registry.background import Pace
 from registry.errors import CannotApply, Corrupt, OutOfRange, StorageError
 from registry.state import (
     base,
+    key_listings,
     kv,
     level,
     locks,
     operator,
     prepared,
     recent,
-    restore,
-    restore_v1,
     search,
     sessions,
     sinks,
     times,
     txn,
 )
+from registry.state.backup import old_commands, restore
+from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
+from registry.state.backup.restore import Restores, last_indexes, parse_switch
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
@@ -45,10 +47,8 @@ from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.catalog.flapping import StatusChanges
 from registry.state.changes import ChangeJournal
-from registry.state.dump import STATE_STOP, BadDump, read_dump, write_dump
 from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
-from registry.state.restore import Restores, last_indexes, parse_switch
 from registry.state.times import note_time
 from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
@@ -58,6 +58,7 @@ from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 FAMILIES: Final = (
     level,
     kv,
+    key_listings,
     sessions,
     locks,
     txn,
@@ -73,7 +74,7 @@ FAMILIES: Final = (
     flapping,
     recent,
     restore,
-    restore_v1,
+    old_commands,
     search,
     sinks,
     times,
@@ -259,7 +260,7 @@ class StateMachine:
     @property
     def index(self) -> int:
         """The applied index as clients see it. An operator's restore raises it above the log index
-        (`registry.state.restore`)."""
+        (`registry.state.backup.restore`)."""
         return self._applied_index + self._indexes.offset
 
     @property
@@ -360,7 +361,7 @@ class StateMachine:
         if tx.touched:
             self._publish(frozenset(tx.touched))
 
-    # An operator's restore. `registry.state.restore` explains the steps.
+    # An operator's restore. `registry.state.backup.restore` explains the steps.
 
     def first_slow_entry(self, entries: Sequence[LogEntry]) -> int:
         """The position of the first entry that takes long unless prepared, or `len(entries)`."""
@@ -440,7 +441,7 @@ class StateMachine:
         """Replace the whole state, including the applied index, and wake all waiters.
 
         The class docstring explains what a crash leaves. An operator's restore does not use this
-        method: it is replicated by commands (`registry.state.restore`).
+        method: it is replicated by commands (`registry.state.backup.restore`).
         """
         everything = Batch()
         everything.delete_range(STATE, STATE_STOP)

@@ -29,8 +29,7 @@ import msgspec
 from registry.state import kv
 from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold, get_check, get_node
-from registry.state.rows import text_key, u64_row
-from registry.state.tables import Table
+from registry.state.tables import Table, text_key, u64_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop

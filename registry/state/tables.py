@@ -7,7 +7,7 @@ from typing import Generic, Protocol, TypeVar
 
 import msgspec
 
-from registry.storage.keys import STATE, decode_part, encode_part, encode_parts
+from registry.storage.keys import STATE, decode_part, decode_u64, encode_part, encode_parts
 from registry.storage.store import Reader, prefix_stop
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -85,6 +85,15 @@ class Table(Generic[T]):
             yield key[cut:], raw
 
 
+def rows_under(
+    reader: Reader, table: bytes, prefix: bytes = b"", limit: int | None = None
+) -> Iterator[tuple[bytes, bytes]]:
+    """The rows of `table` whose keys start with `prefix`. The keys do not include `table`."""
+    start, cut = table + prefix, len(table)
+    for key, raw in reader.scan(start, prefix_stop(start), limit=limit):
+        yield key[cut:], raw
+
+
 def prefixes_of(
     reader: Reader,
     table: bytes,
@@ -117,3 +126,29 @@ def _common_prefix(one: bytes, other: bytes) -> bytes:
     pairs = enumerate(zip(one, other, strict=False))
     end = next((at for at, (a, b) in pairs if a != b), min(len(one), len(other)))
     return one[:end]
+
+
+# Readers of rows without a `Table`, for `PLAIN_ROWS` (`registry.state.backup.rows`).
+
+
+def u64_row(key: bytes, value: bytes) -> int:
+    """A row whose value is a number but not an index."""
+    index_row(key, value)
+    return 0
+
+
+def index_row(key: bytes, value: bytes) -> int:
+    if len(value) != 8:
+        raise ValueError(f"a number has 8 bytes, not {len(value)}")
+    return decode_u64(value)
+
+
+def text_key(key: bytes, value: bytes) -> int:
+    """A row whose key is text. The value is not checked."""
+    key.decode()
+    return 0
+
+
+def any_row(key: bytes, value: bytes) -> int:
+    """A row that is not checked."""
+    return 0

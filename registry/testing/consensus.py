@@ -20,8 +20,8 @@ from registry.server.rpc.calls import (
     ServerFacts,
     TransferCall,
 )
+from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.dump import StateDump
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from registry.background import in_background
 from registry.client import AgentUnreachable
 from registry.http.shapes.snapshot_file import write_archive
-from registry.state.dump import StateDump, write_dump
+from registry.state.backup.dump import StateDump, write_dump
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess
 from support.seeds import seed_from

@@ -26,7 +26,8 @@ from registry.errors import NoLeader, OutcomeUnknown, RegistryError
 from registry.rpc import Hello, Pool
 from registry.server.rpc.calls import FactsCall
 from registry.state.base import ReadOptions
-from registry.state.kv import KvGet, KvList, KvSet
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
 from support.seeds import seed_from
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
+from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.base import Command, Query
 from registry.state.machine import StateMachine, encode_command
-from registry.state.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
 

@@ -15,7 +15,8 @@ from registry.errors import ConfigError
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices
-from registry.state.kv import KvGet, KvList
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet
 from registry.watch_views import event_index
 
 if TYPE_CHECKING:

@@ -9,13 +9,8 @@ from registry.http.operations import Operation
 from registry.http.options import FILTER, NEAR, NODE_META, PASSING, READ, TAG, argument, reads
 from registry.http.reads import answer, near, node_meta, required_argument, tags
 from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
-from registry.state.catalog.health import (
-    ChecksInState,
-    IngressHealth,
-    NodeChecks,
-    ServiceChecks,
-    ServiceHealth,
-)
+from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.mesh.entries import IngressHealth
 
 routes = Routes()
 

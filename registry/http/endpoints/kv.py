@@ -53,17 +53,8 @@ from registry.http.options import (
 )
 from registry.http.origin import REASON, with_origin
 from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.kv import (
-    KvCas,
-    KvDelete,
-    KvDeleteCas,
-    KvDeleteTree,
-    KvEntry,
-    KvGet,
-    KvKeys,
-    KvList,
-    KvSet,
-)
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvEntry, KvGet, KvSet
 from registry.state.locks import KvLock, KvUnlock
 
 routes = Routes()

@@ -24,7 +24,7 @@ from registry.http.params import datacenter
 from registry.http.shapes.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
 from registry.server.restores import replace_state
 from registry.server.rpc.calls import DumpCall, FactsCall
-from registry.state.rows import BadRow
+from registry.state.backup.rows import BadRow
 
 routes = Routes()
 
@@ -90,7 +90,7 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
     ),
 )
 async def restore(request: ApiRequest) -> ApiResponse:
-    """Verify the whole file, then replace the state by commands (`registry.state.restore`)."""
+    """Verify the whole file, then replace the state by commands (`state.backup.restore`)."""
     datacenter(request)
     if "stale" in request.query:
         raise HttpError(500, NO_STALE_RESTORE)

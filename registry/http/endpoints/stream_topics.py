@@ -26,7 +26,8 @@ from registry.state.catalog.health import (
 )
 from registry.state.catalog.records import fold
 from registry.state.catalog.summaries import SumUpServices
-from registry.state.kv import KvGet, KvList
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet
 from registry.state.locks import HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
 

@@ -21,9 +21,9 @@ from typing import IO, Any
 from registry.background import Pace
 from registry.errors import Corrupt
 from registry.http.api import encode_json
-from registry.state.dump import StateDump, read_dump
+from registry.state.backup.dump import StateDump, read_dump
+from registry.state.backup.rows import RowReader
 from registry.state.machine import KEEPERS
-from registry.state.rows import RowReader
 
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
 STATE_BYTES_MAX = 8 << 30

@@ -31,14 +31,9 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.views import View
 from registry.state.base import ReadResult
-from registry.state.catalog.health import (
-    AllHealth,
-    GatewayHealth,
-    InstanceHealth,
-    NodeHealth,
-    NodeOverview,
-)
+from registry.state.catalog.health import AllHealth, InstanceHealth, NodeHealth, NodeOverview
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices, sum_up
+from registry.state.mesh.entries import GatewayHealth
 from registry.state.pages import Pages
 
 routes = Routes()

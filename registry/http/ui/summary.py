@@ -13,7 +13,7 @@ from registry.http.options import DATACENTER, shows
 from registry.http.params import datacenter
 from registry.state.base import ReadOptions
 from registry.state.catalog.queries import CountUsage
-from registry.state.kv import COUNTED_MAX, KvCount
+from registry.state.key_listings import COUNTED_MAX, KvCount
 from registry.state.recent import LastChange, LastChanges
 
 routes = Routes()

@@ -28,9 +28,9 @@ from registry.background import in_background
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import PeersAnswer
+from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
-from registry.state.dump import StateDump
 from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result

@@ -15,7 +15,7 @@ from registry.rpc.server import Caller, RpcHandler
 from registry.server.answers import ANSWERS
 from registry.server.rpc import calls
 from registry.server.rpc.kept_pages import KeptPages
-from registry.state.dump import StateDump
+from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages, joined
 from registry.state.results import encode_envelope, encode_result

@@ -36,11 +36,9 @@ from registry.state.catalog.records import (
     node_services_topic,
     node_topic,
     service_checks_topic,
-    service_topic,
     services_of_node,
     state_checks_topic,
 )
-from registry.state.mesh.entries import ingress_gateways_of, services_of_gateway
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, Node, Service
@@ -206,57 +204,6 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
             return tuple(map(table_topic, _TABLES))
         name = self.node
         return (node_topic(name), node_services_topic(name), node_checks_topic(name))
-
-
-class IngressHealth(Query, tag="health-ingress", frozen=True, kw_only=True):
-    """The instances of the ingress gateways that lead to a service: `list[InstanceHealth]`."""
-
-    tells_consistency: ClassVar[bool] = True
-
-    service: str
-    passing_only: bool = False
-    node_meta: dict[str, str] = msgspec.field(default_factory=dict)
-
-    def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
-        return _health_by_entries(reader, self._gateways(reader))
-
-    def _gateways(self, reader: Reader) -> list[ServiceHealth]:
-        return [
-            ServiceHealth(name=name, passing_only=self.passing_only, node_meta=self.node_meta)
-            for name in ingress_gateways_of(reader, self.service)
-        ]
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        gateways = (service_topic(each.name) for each in self._gateways(reader))
-        return (table_topic("config-entries"), *gateways)
-
-
-class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
-    """The instances of the services behind a gateway: `list[InstanceHealth]`, by service name."""
-
-    gateway: str
-
-    def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
-        return _health_by_entries(reader, self._services(reader))
-
-    def _services(self, reader: Reader) -> list[ServiceHealth]:
-        names = sorted({each.service for each in services_of_gateway(reader, self.gateway)})
-        return [ServiceHealth(name=name) for name in names]
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        services = (service_topic(each.name) for each in self._services(reader))
-        return (table_topic("config-entries"), *services)
-
-
-def _health_by_entries(
-    reader: Reader, services: Iterable[ServiceHealth]
-) -> tuple[int, list[InstanceHealth]]:
-    """The instances of services that configuration entries name, and their common index."""
-    found = [each.run(reader) for each in services]
-    # Without the index of the entries, the result could fall when an entry no longer names a
-    # service.
-    index = max([max_index(reader, "config-entries"), *(index for index, _ in found)])
-    return index, [instance for _, instances in found for instance in instances]
 
 
 _NodeReader = Callable[[str], tuple[Node | None, tuple[Check, ...]]]

@@ -6,14 +6,15 @@ consistent, and uses them to find the gateways of a service.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.catalog.records import fold
+from registry.state.catalog.health import InstanceHealth, ServiceHealth
+from registry.state.catalog.records import fold, service_topic
 from registry.state.mesh.discovery_chain import (
     ChainError,
     EntryFields,
@@ -287,3 +288,54 @@ def _services_behind(entry: ConfigEntry) -> Iterator[GatewayService]:
                 key_file=str(service.get("KeyFile", "")),
                 sni=str(service.get("SNI", "")),
             )
+
+
+class IngressHealth(Query, tag="health-ingress", frozen=True, kw_only=True):
+    """The instances of the ingress gateways that lead to a service: `list[InstanceHealth]`."""
+
+    tells_consistency: ClassVar[bool] = True
+
+    service: str
+    passing_only: bool = False
+    node_meta: dict[str, str] = msgspec.field(default_factory=dict)
+
+    def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
+        return _health_by_entries(reader, self._gateways(reader))
+
+    def _gateways(self, reader: Reader) -> list[ServiceHealth]:
+        return [
+            ServiceHealth(name=name, passing_only=self.passing_only, node_meta=self.node_meta)
+            for name in ingress_gateways_of(reader, self.service)
+        ]
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        gateways = (service_topic(each.name) for each in self._gateways(reader))
+        return (table_topic("config-entries"), *gateways)
+
+
+class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
+    """The instances of the services behind a gateway: `list[InstanceHealth]`, by service name."""
+
+    gateway: str
+
+    def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
+        return _health_by_entries(reader, self._services(reader))
+
+    def _services(self, reader: Reader) -> list[ServiceHealth]:
+        names = sorted({each.service for each in services_of_gateway(reader, self.gateway)})
+        return [ServiceHealth(name=name) for name in names]
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        services = (service_topic(each.name) for each in self._services(reader))
+        return (table_topic("config-entries"), *services)
+
+
+def _health_by_entries(
+    reader: Reader, services: Iterable[ServiceHealth]
+) -> tuple[int, list[InstanceHealth]]:
+    """The instances of services that configuration entries name, and their common index."""
+    found = [each.run(reader) for each in services]
+    # Without the index of the entries, the result could fall when an entry no longer names a
+    # service.
+    index = max([max_index(reader, "config-entries"), *(index for index, _ in found)])
+    return index, [instance for _, instances in found for instance in instances]

@@ -23,7 +23,8 @@ from registry.rpc.stream import Hello
 from registry.server.rpc import calls
 from registry.server.rpc.server_list import ServerList
 from registry.state.base import ReadOptions, Refused
-from registry.state.kv import KvGet, KvList, KvSet
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.testing.ports import free_ports
 from support.servers import DATACENTER, LocalCluster, LocalServer, cluster_of, until

@@ -15,7 +15,8 @@ from registry.agent.gossip.events import AgentEvent, LocalEvents
 from registry.agent.remote_exec import EVENT, PIECE_BYTES_MAX, Output, RemoteExec
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
-from registry.state.kv import KvGet, KvList
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import kv_prefix_topic

@@ -31,7 +31,7 @@ async def test_counts_and_last_changes() -> None:
 
 
 async def test_counting_keys_stops_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (ui_summary, registry.state.kv):
+    for module in (ui_summary, registry.state.key_listings):
         monkeypatch.setattr(module, "COUNTED_MAX", 2)
     api = Handlers(make_facade(), ui_summary.routes, kv.routes)
     for name in ("a", "b", "c"):

@@ -27,7 +27,8 @@ from registry.server.rpc import calls
 from registry.server.rpc.raft_transport import METHOD, encode_message
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.queries import ListNodes
-from registry.state.kv import KvGet, KvList, KvSet
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo
 from support.servers import LocalCluster, LocalServer, cluster_of, until

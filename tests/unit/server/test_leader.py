@@ -22,7 +22,8 @@ from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
-from registry.state.kv import KvGet, KvKeys, KvSet, is_release_due
+from registry.state.key_listings import KvKeys
+from registry.state.kv import KvGet, KvSet, is_release_due
 from registry.state.level import has_level
 from registry.state.locks import KvLock
 from registry.state.machine import StateMachine

@@ -23,7 +23,8 @@ from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
-from registry.state.kv import KvKeys, KvList, KvSet
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvSet
 from registry.state.pages import PAGE_BYTES, Pages, encode_pages
 from registry.testing.consensus import AlwaysLeader
 from registry.values.catalog import Check, Service

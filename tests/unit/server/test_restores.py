@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from registry.server import restores
+from registry.state.backup.old_commands import StageRestore
+from registry.state.backup.restore import StagePiece, SwitchState, restore_progress
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.kv import ENTRIES, KvCas, KvGet, KvSet
 from registry.state.machine import encode_command
-from registry.state.restore import StagePiece, SwitchState, restore_progress
-from registry.state.restore_v1 import StageRestore
 from registry.storage.store import Batch
 from registry.values.catalog import Check
 from support.servers import LocalServer, cluster_of, until

@@ -15,9 +15,10 @@ from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import ListCoordinates
 from registry.state.catalog.flapping import FlappingChecks
-from registry.state.catalog.health import AllHealth, ChecksInState, IngressHealth, NodeHealth
+from registry.state.catalog.health import AllHealth, ChecksInState, NodeHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
-from registry.state.kv import KvKeys, KvList, KvSet
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvSet
 from registry.state.locks import LockWaits
 from registry.state.machine import (
     COMMANDS,
@@ -28,7 +29,7 @@ from registry.state.machine import (
     encode_command,
     encode_query,
 )
-from registry.state.mesh.entries import GatewayServices, ListConfigEntries
+from registry.state.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
 from registry.state.operator import GetAutopilot
 from registry.state.prepared import ExplainQuery, ListQueries
 from registry.state.recent import ChangedAfter, LastChanges

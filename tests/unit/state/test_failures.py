@@ -12,7 +12,8 @@ import pytest
 from registry.errors import CannotApply, StorageError
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import FEATURE_LEVEL, Command, Refused, Transaction
-from registry.state.kv import KvGet, KvList, KvSet
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet, KvSet
 from registry.state.machine import COMMANDS, SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 

@@ -11,13 +11,12 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import (
     AllHealth,
     ChecksInState,
-    IngressHealth,
     NodeChecks,
     NodeHealth,
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.mesh.entries import SetConfigEntry
+from registry.state.mesh.entries import IngressHealth, SetConfigEntry
 from registry.state.topics import Topic
 from registry.values.catalog import Check, Service
 from support.state import Replica

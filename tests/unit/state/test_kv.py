@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from registry.state.base import Query
+from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (
     REAP_MAX,
     TOMBSTONE_TTL_MS,
@@ -18,8 +19,6 @@ from registry.state.kv import (
     KvDeleteTree,
     KvEntry,
     KvGet,
-    KvKeys,
-    KvList,
     KvReap,
     KvSet,
     next_reap_ms,

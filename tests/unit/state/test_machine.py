@@ -15,19 +15,13 @@ from hypothesis import strategies as st
 
 from registry.errors import Corrupt, Rejected
 from registry.raft.messages import Entry, EntryKind
-from registry.state import dump, kv
+from registry.state import kv
 from registry.state import machine as machine_module
+from registry.state.backup import dump
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.kv import (
-    KvCas,
-    KvDelete,
-    KvDeleteTree,
-    KvGet,
-    KvList,
-    KvReap,
-    KvSet,
-)
+from registry.state.key_listings import KvList
+from registry.state.kv import KvCas, KvDelete, KvDeleteTree, KvGet, KvReap, KvSet
 from registry.state.locks import KvLock
 from registry.state.machine import (
     COMMANDS,
@@ -303,7 +297,7 @@ def cut_in(raw: bytes, size: int) -> Iterator[bytes]:
 def test_the_chunks_of_a_dump_may_be_split_anywhere(
     size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.state.dump._FRAME_BYTES", 500)  # several frames
+    monkeypatch.setattr("registry.state.backup.dump._FRAME_BYTES", 500)  # several frames
     source, target = filled(), Replica()
     target.apply_all([KvSet(key=b"key/old"), KvSet(key=b"zzz")])
     target.apply_all([Register(node="n", address="1.1.1.1"), SessionCreate(node="n")])

@@ -13,12 +13,12 @@ from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
+from registry.state.key_listings import KvList
 from registry.state.kv import (
     KvDelete,
     KvDeleteTree,
     KvEntry,
     KvGet,
-    KvList,
     KvRelease,
     KvSet,
     is_release_due,

@@ -12,16 +12,17 @@ import pytest
 
 from registry.background import in_background
 from registry.raft.messages import Entry, EntryKind
-from registry.state.base import Refused
-from registry.state.kv import KvCas, KvGet, KvList, KvSet
-from registry.state.machine import KEEPERS, StateMachine, encode_command
-from registry.state.restore import (
+from registry.state.backup.restore import (
     DropRestore,
     StagePiece,
     SwitchState,
     restore_progress,
 )
-from registry.state.rows import INDEX_MAX, BadRow
+from registry.state.backup.rows import INDEX_MAX, BadRow
+from registry.state.base import Refused
+from registry.state.key_listings import KvList
+from registry.state.kv import KvCas, KvGet, KvSet
+from registry.state.machine import KEEPERS, StateMachine, encode_command
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore

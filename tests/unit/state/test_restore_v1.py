@@ -2,9 +2,9 @@
 
 import msgspec
 
+from registry.state.backup.old_commands import FinishRestore, StageRestore, digest
 from registry.state.base import Refused
 from registry.state.kv import KvGet, KvSet
-from registry.state.restore_v1 import FinishRestore, StageRestore, digest
 from registry.storage.keys import STATE
 from support.state import Replica
 

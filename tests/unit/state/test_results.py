@@ -9,15 +9,16 @@ import msgspec
 import pytest
 
 from registry.errors import Corrupt
+from registry.state.backup.restore import SwitchState
 from registry.state.base import Command, Query, ReadOptions, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import NodeHealth, ServiceHealth
 from registry.state.catalog.queries import ListServices, NodeServices, ServiceNodes
-from registry.state.kv import KvGet, KvKeys, KvList, KvSet
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvGet, KvSet
 from registry.state.machine import COMMANDS, QUERIES
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.prepared import CreateQuery, ExecuteQuery, RunQuery
-from registry.state.restore import SwitchState
 from registry.state.results import decode_result, encode_result, result_type
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.state.txn import (

@@ -9,6 +9,8 @@ import msgspec
 import pytest
 
 from registry.raft.messages import Entry, EntryKind
+from registry.state.backup.dump import Pair
+from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.base import Command, Query, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
@@ -23,24 +25,14 @@ from registry.state.catalog.health import (
 from registry.state.catalog.orders import BEGIN_MAINTENANCE, FILE, RegistrationSource, ReportSources
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.changes import Cursor
-from registry.state.dump import Pair
-from registry.state.kv import (
-    RELEASED_MAX,
-    KvDelete,
-    KvDeleteTree,
-    KvKeys,
-    KvList,
-    KvReap,
-    KvRelease,
-    KvSet,
-)
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
 from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import KEEPERS, encode_command
 from registry.state.mesh.entries import SetConfigEntry
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.prepared import CreateQuery, ExecuteQuery, ListQueries
-from registry.state.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
 from registry.storage.keys import STATE, encode_parts, encode_u64

@@ -7,12 +7,12 @@ import pytest
 from registry.state import sessions as sessions_module
 from registry.state.base import Refused
 from registry.state.catalog.commands import Deregister, Register
+from registry.state.key_listings import KvList
 from registry.state.kv import (
     KvDelete,
     KvDeleteTree,
     KvEntry,
     KvGet,
-    KvList,
     KvReap,
     KvSet,
     held_keys,

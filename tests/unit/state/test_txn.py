@@ -6,7 +6,8 @@ import pytest
 
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
-from registry.state.kv import TREE_KEYS_MAX, KvEntry, KvGet, KvKeys, KvSet
+from registry.state.key_listings import KvKeys
+from registry.state.kv import TREE_KEYS_MAX, KvEntry, KvGet, KvSet
 from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionInfo

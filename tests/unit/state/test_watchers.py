@@ -28,8 +28,6 @@ from registry.state.catalog.flapping import FlappingChecks
 from registry.state.catalog.health import (
     AllHealth,
     ChecksInState,
-    GatewayHealth,
-    IngressHealth,
     NodeChecks,
     NodeHealth,
     ServiceChecks,
@@ -46,10 +44,17 @@ from registry.state.catalog.queries import (
     ServiceNodes,
 )
 from registry.state.catalog.summaries import SumUpServices
-from registry.state.kv import KvCount, KvGet, KvKeys, KvList, KvReap
+from registry.state.key_listings import KvCount, KvKeys, KvList
+from registry.state.kv import KvGet, KvReap
 from registry.state.locks import HeldLocks, LockWaits
 from registry.state.machine import COMMANDS, QUERIES, StateMachine, encode_command
-from registry.state.mesh.entries import GatewayServices, GetConfigEntry, ListConfigEntries
+from registry.state.mesh.entries import (
+    GatewayHealth,
+    GatewayServices,
+    GetConfigEntry,
+    IngressHealth,
+    ListConfigEntries,
+)
 from registry.state.operator import GetAutopilot
 from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery
 from registry.state.recent import ChangedAfter, LastChanges

@@ -33,9 +33,10 @@ import msgspec
 
 from registry.background import Pace
 from registry.errors import StorageError
+from registry.state.backup.dump import STATE_STOP, BadDump, Pair, read_dump
+from registry.state.backup.rows import INDEX_MAX, RowReader
 from registry.state.base import Command, Refused, Transaction
-from registry.state.dump import STATE_STOP, BadDump, Pair, read_dump
-from registry.state.rows import INDEX_MAX, RowReader, any_row
+from registry.state.tables import any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store
@@ -56,7 +57,7 @@ _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
 _INDEXES = STATE + encode_parts("restored-indexes")
 
-_PIECES_V1 = STATE + encode_parts("restore")  # used by `restore_v1`
+_PIECES_V1 = STATE + encode_parts("restore")  # used by `old_commands`
 
 PLAIN_ROWS: Final = dict.fromkeys(
     (_APPLIED, _PIECES, _PROGRESS, _INDEXES, _PIECES_V1),

@@ -14,9 +14,9 @@ from typing import Any, Final
 import msgspec
 
 from registry.errors import Rejected
-from registry.state.dump import Pair
+from registry.state.backup.dump import Pair
 from registry.state.tables import Table
-from registry.storage.keys import STATE, decode_u64
+from registry.storage.keys import STATE
 
 #: Reads a row: its key without the table's prefix, and its value.
 ReadRow = Callable[[bytes, bytes], int]
@@ -73,29 +73,3 @@ def _record_reader(table: Table[Any]) -> ReadRow:
         return getattr(table.decode(value), "modify_index", 0)
 
     return read
-
-
-# Readers of plain rows
-
-
-def u64_row(key: bytes, value: bytes) -> int:
-    """A row whose value is a number but not an index."""
-    index_row(key, value)
-    return 0
-
-
-def index_row(key: bytes, value: bytes) -> int:
-    if len(value) != 8:
-        raise ValueError(f"a number has 8 bytes, not {len(value)}")
-    return decode_u64(value)
-
-
-def text_key(key: bytes, value: bytes) -> int:
-    """A row whose key is text. The value is not checked."""
-    key.decode()
-    return 0
-
-
-def any_row(key: bytes, value: bytes) -> int:
-    """A row that is not checked."""
-    return 0

@@ -1,7 +1,7 @@
 """The restore commands of versions up to 0.2, for logs that still contain them.
 
 The last command rewrites the whole state at once, which blocks a server for seconds.
-`registry.state.restore` replaced them, and servers no longer propose them.
+`registry.state.backup.restore` replaced them, and servers no longer propose them.
 """
 
 from __future__ import annotations
