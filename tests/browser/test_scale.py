@@ -48,6 +48,14 @@ WATCH_KEYS = """() => {
     .observe({ type: "event", durationThreshold: 16 });
 }"""
 
+#: Records the time from the last key press until the list of found keys has changed.
+WATCH_RESULTS = """() => {
+  let pressed;
+  addEventListener("keydown", (event) => (pressed = event.timeStamp));
+  new MutationObserver(() => (window.resultsMs = performance.now() - pressed))
+    .observe(document.querySelector(".side"), { childList: true, subtree: true });
+}"""
+
 
 def content() -> Iterator[Command]:
     for number in range(KEYS):
@@ -78,6 +86,12 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
         yield agent
 
 
+def restart(agent: AgentProcess) -> None:
+    """Empty the caches of the agent. Otherwise a second try would hide a slow first request."""
+    agent.stop()
+    agent.start()
+
+
 def assert_quick(what: str, limit_ms: float, measure: Callable[[], float]) -> None:
     taken = []
     for _ in range(TRIES):
@@ -93,9 +107,11 @@ def test_the_first_rows_appear_within_a_second(
     name: str, crowd: AgentProcess, open_window: Callable[..., Page]
 ) -> None:
     def open_first() -> float:
+        restart(crowd)
         page = open_window(crowd)
         page.goto(name, wait_until="commit")
-        return float(page.evaluate(FIRST_ROW))
+        with page:
+            return float(page.evaluate(FIRST_ROW))
 
     assert_quick(f"first rows of {name}", 1000, open_first)
 
@@ -119,15 +135,19 @@ def test_filtering_services_is_fast(crowd: AgentProcess, open_window: Callable[.
 
 
 def test_searching_keys_is_fast(crowd: AgentProcess, open_window: Callable[..., Page]) -> None:
-    page = open_window(crowd)
-    page.goto("kv")
+    """The server loads the text when the field gets the focus, before the user types."""
 
     def search() -> float:
-        page.get_by_role("searchbox", name="Search").fill("")
-        with page.expect_response(lambda answer: "text=value%2098765" in answer.url) as answer:
-            page.keyboard.type("value 98765", delay=50)
-        expect(page.get_by_role("link", name="098765")).to_be_visible()
-        return float(answer.value.request.timing["responseEnd"])
+        restart(crowd)
+        with open_window(crowd) as page:
+            page.goto("kv")
+            with page.expect_response(lambda answer: "/ui/search" in answer.url):
+                page.get_by_role("searchbox", name="Search").focus()
+            page.evaluate(WATCH_RESULTS)
+            page.keyboard.type("value 98765", delay=100)
+            expect(page.get_by_text("1 key found", exact=True)).to_be_visible()
+            expect(page.get_by_role("link", name="098765")).to_be_visible()
+            return float(page.evaluate("resultsMs"))
 
     assert_quick("a search in 100,000 values", 50, search)
 

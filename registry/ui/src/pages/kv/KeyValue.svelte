@@ -8,7 +8,7 @@
   import KeyTree from "./KeyTree.svelte";
   import { followKeys, onChange } from "./live.svelte";
   import { isFolder } from "./names";
-  import Search from "./Search.svelte";
+  import Search, { prepareSearch } from "./Search.svelte";
   import { Tree } from "./tree.svelte";
 
   /** The tree or what was searched for, and beside it the folder or key that is open. */
@@ -39,6 +39,11 @@
     isSearching = false;
   });
 
+  function onfocus(): void {
+    isSearching = true;
+    prepareSearch();
+  }
+
   function oninput(event: Event & { currentTarget: HTMLInputElement }): void {
     isSearching = true;
     router.filter("search", event.currentTarget.value);
@@ -53,7 +58,7 @@
 
 <div class="panes" class:searching={isSearching && search}>
   <div class="card side">
-    <input type="search" placeholder={t("search")} aria-label={t("search")} value={search} {oninput} {onkeydown} onfocus={() => (isSearching = true)} />
+    <input type="search" placeholder={t("search")} aria-label={t("search")} value={search} {oninput} {onkeydown} {onfocus} />
     {#if search}
       <Search text={search} {name} bind:this={results} />
     {:else}

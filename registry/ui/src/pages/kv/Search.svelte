@@ -1,10 +1,21 @@
+<script lang="ts" module>
+  import { get } from "../../lib/api";
+
+  const SEARCH = "/v1/internal/ui/search";
+
+  /** Makes the server load the text of all keys, so that the first search is as fast as later ones. */
+  export function prepareSearch(): void {
+    // The search itself reports an error if the problem remains.
+    get(SEARCH).catch(() => {});
+  }
+</script>
+
 <script lang="ts">
-  import { ApiError, get } from "../../lib/api";
-    import { words } from "../../lib/words";
+  import { untrack } from "svelte";
+  import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
   import Marked from "./Marked.svelte";
   import { placeOf } from "./places";
-  import { namesBelow } from "./store";
 
   /** What has the text in its name or value. The server searches, so any number of keys will do. */
   const { text, name }: { text: string; name: string } = $props();
@@ -14,14 +25,12 @@
       found: "{n} {n|key|keys} found",
       more: "These are the first {n}. Type more to see others.",
       nothing: "No key or value has this text",
-      names: "This agent searches in names only",
       results: "Found keys",
     },
     {
       found: "找到 {n} 个键",
       more: "仅显示前 {n} 个，请输入更多内容以缩小范围。",
       nothing: "没有键或值包含此文本",
-      names: "此代理仅搜索名称",
       results: "找到的键",
     },
   );
@@ -31,44 +40,28 @@
     Excerpt: string | null;
   }
 
-  const PAUSE_MS = 120;
   const SHOWN_MAX = 200;
-  const NOT_FOUND = 404;
 
   let found = $state.raw<{ Found: Found[]; More: boolean }>();
-  let isByName = $state(false);
   let problem = $state("");
   let list = $state<HTMLElement>();
 
   $effect(() => {
     const wanted = text;
     const abort = new AbortController();
-    const timer = setTimeout(() => search(wanted, abort.signal), PAUSE_MS);
-    return () => {
-      clearTimeout(timer);
-      abort.abort();
-    };
+    void untrack(() => search(wanted, abort.signal));
+    return () => abort.abort();
   });
 
   async function search(wanted: string, signal: AbortSignal): Promise<void> {
     try {
       const query = { text: wanted, limit: SHOWN_MAX };
-      const answer = isByName ? null : await get<typeof found>("/v1/internal/ui/search", query, { signal });
-      found = answer ? answer.value : await searchNames(wanted);
+      found = (await get<typeof found>(SEARCH, query, { signal })).value;
       problem = "";
     } catch (failure) {
       if (signal.aborted) return;
-      isByName ||= failure instanceof ApiError && failure.status === NOT_FOUND;
-      if (isByName) return search(wanted, signal);
       problem = failure instanceof Error ? failure.message : String(failure);
     }
-  }
-
-  /** An older agent cannot search. */
-  async function searchNames(wanted: string): Promise<typeof found> {
-    const low = wanted.toLowerCase();
-    const names = (await namesBelow("")).filter((key) => key.toLowerCase().includes(low));
-    return { Found: names.slice(0, SHOWN_MAX).map((Key) => ({ Key, Excerpt: null })), More: names.length > SHOWN_MAX };
   }
 
   function onkeydown(event: KeyboardEvent): void {
@@ -91,7 +84,6 @@
   {:else if found}
     <p class="faint small" role="status">
       {found.Found.length ? t("found", { n: found.Found.length }) : t("nothing")}{#if found.More}. {t("more", { n: found.Found.length })}{/if}
-      {#if isByName}<br />{t("names")}{/if}
     </p>
     <!-- svelte-ignore a11y_no_noninteractive_element_interactions -->
     <ul aria-label={t("results")} bind:this={list} {onkeydown}>
