@@ -31,10 +31,6 @@ class HelpWanted(Exception):
     """`-h` or `-help` was given."""
 
 
-def text(value: str) -> str:
-    return value
-
-
 def boolean(value: str) -> bool:
     if value not in BOOLEANS:
         raise ValueError("parse error")
@@ -90,7 +86,7 @@ class Flag(NamedTuple):
 
     name: str
     help: str = ""
-    convert: Callable[[str], Any] = text
+    convert: Callable[[str], Any] = str
     default: Any = None
     repeat: bool = False
     metavar: str = "value"
