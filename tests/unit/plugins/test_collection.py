@@ -239,11 +239,7 @@ def test_registry_cli_commands(plugins: Plugins) -> None:
 
 
 def test_every_hook_has_a_test_named_after_it() -> None:
-    folders = [
-        Path(__file__).parent.parent / name
-        for name in ("plugins", "server", "http", "dns", "agent")
-    ]
-    files = [path for folder in folders for path in folder.glob("test_*.py")]
+    files = Path(__file__).parents[1].rglob("test_*.py")
     tests = "".join(path.read_text() for path in files)
     for name in vars(hooks):
         if name.startswith("registry_"):
