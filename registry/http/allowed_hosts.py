@@ -58,7 +58,7 @@ class AllowedHosts:
 
     def __init__(self, config: AgentConfig) -> None:
         allowed = [host.lower().rstrip(".") for host in config.http_config.allowed_hosts]
-        self._is_on = _is_local(config) and "*" not in allowed
+        self.is_on = _is_local(config) and "*" not in allowed
         self._names = frozenset([*allowed, socket.gethostname().lower()])
         domains = (*_PRIVATE_DOMAINS, config.domain, config.alt_domain)
         self._endings = (
@@ -66,18 +66,19 @@ class AllowedHosts:
             *(host for host in allowed if host.startswith(".")),
         )
         self._shared_with = _shared_with(config)
-        self._known: set[str] = {""}  # HTTP/1.0 allows a missing Host; browsers always send one
+        #: Accepted values of `Host`. A request with one of them and no `Origin` is always valid.
+        self.known: set[str] = {""}  # HTTP/1.0 allows a missing Host; browsers always send one
 
-    async def check(self, method: str, headers: Mapping[str, str], client: str) -> None:
+    async def validate(self, method: str, headers: Mapping[str, str], client: str) -> None:
         """Raise `HttpError` 403 if a malicious web page may have sent the request.
 
         `client` is the client's IP address, or "" on a unix socket.
         """
-        if not self._is_on or not client:
+        if not client:
             return
         host = headers.get("host", "")
         writes = method not in READING
-        if host not in self._known and not await self._is_ours(host):
+        if host not in self.known and not await self._is_ours(host):
             if writes or any(name in headers for name in _BROWSER_HEADERS):
                 raise _refusal("Host", host)
             return
@@ -93,8 +94,8 @@ class AllowedHosts:
             or name.endswith(self._endings)
             or name in await asyncio.to_thread(_names_in_hosts_file)
         )
-        if ours and len(self._known) < _KNOWN_MAX:
-            self._known.add(host)
+        if ours and len(self.known) < _KNOWN_MAX:
+            self.known.add(host)
         return ours
 
     def _may_write(self, origin: str, host: str) -> bool:

@@ -1,10 +1,8 @@
 """The request pipeline: rules that apply to every request before its handler and to every response.
 
-The Starlette application and the fast path of `registry.http.protocol` both pass an
-`IncomingRequest` and get the finished response: status, headers and body. So the rules of
-compatibility.md, section 1.1, are implemented once, in the order that clients can observe:
-unprintable paths, redirects, unknown paths, invalid query strings, blocked endpoints, OPTIONS,
-methods, restricted writers, then the handler.
+`RequestPipeline` is the ASGI application of the API. It applies the rules of compatibility.md,
+section 1.1, in the order that clients can observe: unprintable paths, redirects, unknown paths,
+invalid query strings, blocked endpoints, OPTIONS, methods, restricted writers, then the handler.
 """
 
 from __future__ import annotations
@@ -12,32 +10,25 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
+import re
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from html import escape
 from typing import Any
 
-import msgspec
+from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Timer
-from registry.http import compression, params
+from registry.http import params
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import ApiRequest, ApiResponse, HttpError, decode_path, text_response
 from registry.http.caching import AnswerCache
 from registry.http.errors import to_response
-from registry.http.long_answers import finish_pieces
+from registry.http.formatting import format_body
 from registry.http.plugin_middleware import PluginMiddleware
-from registry.http.routing import (
-    Match,
-    RoutedPattern,
-    Router,
-    has_bad_escape,
-    is_printable,
-    location,
-)
-from registry.http.shapes.json_text import INDENT, escape_json
+from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
 from registry.http.shared_reads import SharedReads
 from registry.values.durations import format_duration
 
@@ -51,8 +42,10 @@ RESTRICTED = "Access is restricted"
 
 HTML_TYPE = "text/html; charset=utf-8"
 
-#: Longer bodies are compressed in a thread: they take more than a millisecond.
-LONG_BODY_BYTES = 32 * 1024
+#: Default size limit of a request body.
+BODY_BYTES_MAX = 8 << 20
+
+_BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 
 #: Endpoints that support namespaces in Consul, and here reject requests with one.
 NAMESPACED = (
@@ -77,9 +70,40 @@ class IncomingRequest:
     raw_path: bytes
     query: bytes
     headers: Mapping[str, str]  # names in lower case
-    read_body: Callable[[int | None], Awaitable[bytes]]
+    receive: Receive
     client: tuple[str, int] = ("", 0)
-    body_parts: Callable[[int], AsyncIterator[bytes]] | None = None
+
+    async def read_body(self, limit: int | None) -> bytes:
+        """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
+        limit = BODY_BYTES_MAX if limit is None else limit
+        body, more = await self._next_part(0, limit)
+        if more:
+            body += b"".join([part async for part in self.body_parts(limit, len(body))])
+        return body
+
+    async def body_parts(self, limit: int, read_bytes: int = 0) -> AsyncIterator[bytes]:
+        """Yield the parts of the body as they arrive. Raises like `read_body`."""
+        more = True
+        while more:
+            part, more = await self._next_part(read_bytes, limit)
+            read_bytes += len(part)
+            yield part
+
+    async def _next_part(self, read_bytes: int, limit: int) -> tuple[bytes, bool]:
+        """Return a part, and whether more follow. Read nothing of a body declared too large."""
+        size = int(self.headers.get("content-length", "").lstrip("0") or 0)
+        if size <= limit:
+            message = await self.receive()
+            if message["type"] == "http.disconnect":
+                raise HttpError(400, "The client disconnected before it had sent the whole body")
+            size = read_bytes + len(message["body"])
+            if size <= limit:
+                return message["body"], message["more_body"]
+        text = (
+            f"Request body({size} bytes) too large, max size: {limit} bytes. "
+            "The limits are set in the agent's configuration, under limits."
+        )
+        raise HttpError(413, text)
 
 
 class RequestPipeline:
@@ -100,8 +124,7 @@ class RequestPipeline:
     def install(self, router: Router, middleware: PluginMiddleware | None = None) -> None:
         """Use this router and these plugins from the next request on."""
         self.router = router
-        # None if there are no plugins for requests, so that requests skip this step.
-        self._middleware = middleware or None
+        self._middleware = middleware
         plugins = self.agent.plugins
         #: Version of the plugins' contributions in use.
         self.plugin_generation = plugins.generation if plugins is not None else 0
@@ -122,33 +145,71 @@ class RequestPipeline:
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
 
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        headers = {
+            name.decode(): value.decode("utf-8", "surrogateescape")
+            for name, value in scope["headers"]
+        }
+        method, path, query = scope["method"], scope["raw_path"], scope["query_string"]
+        incoming = IncomingRequest(method, path, query, headers, receive, scope["client"])
+        response = await self.answer(incoming)
+        head = _encode_headers(response)
+        await send({"type": "http.response.start", "status": response.status, "headers": head})
+        while response.pieces:
+            await _send_part(send, response.pieces.popleft())
+        if response.stream is not None:
+            await self._send_stream(send, response.stream, response.is_endless)
+            response.body = b""
+        await send({"type": "http.response.body", "body": response.body})
+
+    async def _send_stream(self, send: Send, parts: AsyncIterator[bytes], is_endless: bool) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        if is_endless:
+            self.endless.add(task)
+        try:
+            await _send_part(send, b"")  # sends the head at once
+            async for part in parts:
+                await _send_part(send, part)
+        except asyncio.CancelledError:
+            # This is the normal end of an endless stream, so a client still gets the final chunk.
+            if not is_endless:
+                raise
+        finally:
+            self.endless.discard(task)
+
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
-        """Return the finished response. Raises only `CancelledError`."""
-        raw_path = incoming.raw_path
-        if has_bad_escape(raw_path):
-            return self._finish_unrouted(text_response("400 Bad Request", 400))
-        path = raw_path.decode("ascii") if raw_path.isascii() and b"%" not in raw_path else ""
-        path = path or decode_path(raw_path)
-        if self._filter_unprintable and not is_printable(path):
-            return self._finish_unrouted(ApiResponse(400))
-        if (target := self.router.redirect(path)) is not None:
-            return self._finish_unrouted(
-                redirection(incoming.method, location(target, incoming.query))
-            )
-        match = self.router.find(path)
-        if match is None:
-            return self._finish_unrouted(ApiResponse(404))
-        return await self._serve(incoming, path, match)
+        """Return the finished response. Errors of handlers become responses, too."""
+        path = incoming.raw_path.decode("utf-8", "surrogateescape")
+        if is_escaped := "%" in path:
+            path = decode_path(incoming.raw_path)
+        if not path.startswith("/"):  # the target of CONNECT, or `*`
+            response = text_response("Not Found", 404)
+        elif is_escaped and _BAD_ESCAPE.search(incoming.raw_path):
+            response = text_response("400 Bad Request", 400)
+        elif self._filter_unprintable and not is_printable(path):
+            response = ApiResponse(400)
+        elif (target := self.router.redirect(path)) is not None:
+            response = redirection(incoming.method, location(target, incoming.query))
+        elif (match := self.router.find(path)) is None:
+            response = ApiResponse(404)
+        else:
+            response = await self._serve(incoming, path, match)
+        headers = response.headers
+        if response.content_type:
+            headers.append(("Content-Type", response.content_type))
+        if self._extra_headers:
+            given = {name.lower() for name, _ in headers}
+            headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
+        return response
 
     async def _serve(self, incoming: IncomingRequest, path: str, match: Match) -> ApiResponse:
         started = time.perf_counter_ns()
-        pretty = self._pretty_always
         try:
             query = params.parse_query(incoming.query)
         except ValueError as problem:
             logger.error("Failed to decode query: from=%s error=%s", _address(incoming), problem)
-            return self._finish(ApiResponse(500), pretty=False, accept_encoding=None)
-        pretty = pretty or "pretty" in query
+            return ApiResponse(500, headers=[("Vary", "Accept-Encoding")])
         request = ApiRequest(
             agent=self.agent,
             method=incoming.method,
@@ -163,8 +224,10 @@ class RequestPipeline:
             cache=self.cache,
             shared=self._shared,
         )
+        hosts, headers = self._allowed_hosts, incoming.headers
         try:
-            await self._allowed_hosts.check(request.method, request.headers, request.client[0])
+            if hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers):
+                await hosts.validate(incoming.method, headers, incoming.client[0])
             if self._middleware is None:
                 response = await self._handle(request, match.endpoint)
             else:
@@ -174,16 +237,15 @@ class RequestPipeline:
                     lambda request: self._handle_safely(request, incoming, match.endpoint),
                 )
         except Exception as problem:  # every error gets a response
-            self._log_error(request, incoming, problem)
-            response = to_response(problem)
+            response = _error_response(request, incoming, problem)
         took_ns = time.perf_counter_ns() - started
         self._timer(request).add(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
-            self._log_finished(request, incoming, took_ns)
-        accept_encoding = incoming.headers.get("accept-encoding")
-        if response.pieces is None and len(response.body) <= LONG_BODY_BYTES:
-            return self._finish(response, pretty, accept_encoding)
-        return await self._finish_long(response, pretty, accept_encoding)
+            latency = format_duration(took_ns)
+            logger.debug("Request finished: %s latency=%s", _described(request, incoming), latency)
+        pretty = self._pretty_always or "pretty" in query
+        await format_body(response, pretty, headers.get("accept-encoding"))
+        return response
 
     async def _handle_safely(
         self, request: ApiRequest, incoming: IncomingRequest, endpoint: RoutedPattern
@@ -191,8 +253,7 @@ class RequestPipeline:
         try:
             return await self._handle(request, endpoint)
         except Exception as problem:  # as in `_serve`
-            self._log_error(request, incoming, problem)
-            return to_response(problem)
+            return _error_response(request, incoming, problem)
 
     async def _handle(self, request: ApiRequest, endpoint: RoutedPattern) -> ApiResponse:
         if self._blocked and request.path.startswith(self._blocked):
@@ -206,12 +267,12 @@ class RequestPipeline:
         if "cached" in request.query:
             self.cache.attach(request)
         if self._writers and method not in READING:
-            self._check_writer(request.client[0])
+            self._validate_writer(request.client[0])
         if request.pattern.startswith(NAMESPACED):
             params.refuse_namespace(request)
         return await handler(request)
 
-    def _check_writer(self, address: str) -> None:
+    def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.
 
         A client on a unix socket has no address, so it is in none.
@@ -224,54 +285,6 @@ class RequestPipeline:
         if not any(mapped in network for network in self._writers):
             raise HttpError(403, RESTRICTED)
 
-    def _finish_unrouted(self, response: ApiResponse) -> ApiResponse:
-        """Finish a response that no endpoint made. It is the same for all accepted encodings."""
-        if response.content_type:
-            response.headers.append(("Content-Type", response.content_type))
-        return self._with_extra_headers(response)
-
-    def _finish(
-        self, response: ApiResponse, pretty: bool, accept_encoding: str | None
-    ) -> ApiResponse:
-        """Format and compress the body, and add the common headers."""
-        headers, body = response.headers, response.body
-        if response.is_json and body:
-            body = escape_json(body)
-            if pretty:
-                body = msgspec.json.format(body, indent=INDENT) + b"\n"
-            response.is_json = False
-        headers.append(("Vary", "Accept-Encoding"))
-        if response.content_type:
-            headers.append(("Content-Type", response.content_type))
-        if body and accept_encoding and compression.accepts_gzip(accept_encoding):
-            body = compression.compress(body, _gzip_level(response))
-            headers.append(("Content-Encoding", "gzip"))
-        response.body = body
-        return self._with_extra_headers(response)
-
-    async def _finish_long(
-        self, response: ApiResponse, pretty: bool, accept_encoding: str | None
-    ) -> ApiResponse:
-        """The same for long bodies: process them in threads to keep the event loop free."""
-        gzip = bool(accept_encoding) and compression.accepts_gzip(accept_encoding or "")
-        pieces, response.pieces = response.pieces, None
-        response = self._finish(response, pretty, None)
-        if pieces is not None:
-            response.pieces = await finish_pieces(pieces, pretty=pretty, gzip=gzip)
-        elif gzip:
-            level = _gzip_level(response)
-            response.body = await asyncio.to_thread(compression.compress, response.body, level)
-        if gzip:
-            response.headers.append(("Content-Encoding", "gzip"))
-        return response
-
-    def _with_extra_headers(self, response: ApiResponse) -> ApiResponse:
-        if self._extra_headers:
-            headers = response.headers
-            given = {name.lower() for name, _ in headers}
-            headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
-        return response
-
     def _timer(self, request: ApiRequest) -> Timer:
         key = (request.method, request.pattern)
         timer = self._timers.get(key)
@@ -279,29 +292,12 @@ class RequestPipeline:
             timer = self._timers[key] = self.agent.metrics.timer(_metric_name(*key))
         return timer
 
-    def _log_error(
-        self, request: ApiRequest, incoming: IncomingRequest, problem: Exception
-    ) -> None:
-        logger.error(
-            "Request error: method=%s url=%s from=%s error=%s",
-            request.method,
-            _shown_url(request, incoming),
-            _address(incoming),
-            _quoted(str(problem)),
-        )
 
-    def _log_finished(self, request: ApiRequest, incoming: IncomingRequest, took_ns: int) -> None:
-        logger.debug(
-            "Request finished: method=%s url=%s from=%s latency=%s",
-            request.method,
-            _shown_url(request, incoming),
-            _address(incoming),
-            format_duration(took_ns),
-        )
-
-
-def _gzip_level(response: ApiResponse) -> int:
-    return compression.FILE_LEVEL if response.is_file else compression.LEVEL
+def _error_response(
+    request: ApiRequest, incoming: IncomingRequest, problem: Exception
+) -> ApiResponse:
+    logger.error("Request error: %s error=%s", _described(request, incoming), _quoted(str(problem)))
+    return to_response(problem)
 
 
 def redirection(method: str, target: str) -> ApiResponse:
@@ -324,8 +320,8 @@ def _address(incoming: IncomingRequest) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _shown_url(request: ApiRequest, incoming: IncomingRequest) -> str:
-    """Return the URL without ACL tokens, which occur in the query and in ACL paths."""
+def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
+    """Describe a request for the log. Hide ACL tokens, in the query and in ACL paths."""
     url = incoming.raw_path.decode("latin-1")
     if incoming.query:
         url += "?" + incoming.query.decode("latin-1")
@@ -335,7 +331,7 @@ def _shown_url(request: ApiRequest, incoming: IncomingRequest) -> str:
         url = url.replace(request.argument.partition("/")[0], "<hidden>")
     if len(url) > _SHOWN_URL_MAX:
         url = f"{url[:_SHOWN_URL_MAX]}…({len(url)} characters)"
-    return url
+    return f"method={request.method} url={url} from={_address(incoming)}"
 
 
 def _quoted(text: str) -> str:
@@ -344,13 +340,19 @@ def _quoted(text: str) -> str:
     return text
 
 
-def encode_headers(response: ApiResponse) -> list[tuple[bytes, bytes]]:
-    """Encode names and values of headers. Line breaks in values become spaces."""
-    return [(name.encode("ascii"), encode_value(value)) for name, value in response.headers]
+def _encode_headers(response: ApiResponse) -> list[tuple[bytes, bytes]]:
+    """Encode the headers and add `Content-Length`. Line breaks in values become spaces."""
+    encoded = []
+    for name, value in response.headers:
+        text = str(value)
+        if "\n" in text or "\r" in text:
+            text = " ".join(text.split())
+        encoded.append((name.encode("ascii"), text.encode("utf-8", "surrogateescape")))
+    if response.stream is None and response.status != 304:  # 304 stands for an omitted body
+        size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
+        encoded.append((b"Content-Length", b"%d" % size))
+    return encoded
 
 
-def encode_value(value: Any) -> bytes:
-    text = str(value)
-    if "\n" in text or "\r" in text:
-        text = " ".join(text.split())
-    return text.encode("utf-8", "surrogateescape")
+async def _send_part(send: Send, part: bytes) -> None:
+    await send({"type": "http.response.body", "body": part, "more_body": True})

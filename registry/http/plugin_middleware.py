@@ -17,20 +17,17 @@ from registry.hooks import (
     Identity,
 )
 from registry.http.api import ApiRequest, ApiResponse, HttpError
-from registry.http.long_answers import join_pieces
+from registry.http.formatting import join_pieces
 
 AnswerRequest = Callable[[ApiRequest], Awaitable[ApiResponse]]
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
 class PluginMiddleware:
     """The auth methods and middleware of one agent. Their guards have made all functions async."""
 
-    def __init__(self, methods: Sequence[AuthMethod], middleware: Sequence[HttpMiddleware]) -> None:
-        self._methods = list(methods)
-        self._middleware = list(middleware)
-
-    def __bool__(self) -> bool:
-        return bool(self._methods or self._middleware)
+    methods: Sequence[AuthMethod]
+    middleware: Sequence[HttpMiddleware]
 
     async def answer(self, request: ApiRequest, query: bytes, handle: AnswerRequest) -> ApiResponse:
         """Return the handler's response, or the one that a plugin gives instead.
@@ -48,18 +45,15 @@ class PluginMiddleware:
             identity = await self._identity(call)
             call = replace(call, identity=identity)
             request = dataclasses.replace(request, identity=identity)
-            around = [each for each in self._middleware if call.path.startswith(each.prefix)]
+            around = [each for each in self.middleware if call.path.startswith(each.prefix)]
             answer, passed = await _before(around, call)
-        except AccessDenied as denied:
-            raise HttpError(denied.status, denied.text) from denied
-        response = _response(answer) if answer is not None else await handle(request)
-        try:
+            response = _response(answer) if answer is not None else await handle(request)
             return await _after(passed, call, response)
         except AccessDenied as denied:
             raise HttpError(denied.status, denied.text) from denied
 
     async def _identity(self, call: HttpCall) -> Identity | None:
-        for method in self._methods:
+        for method in self.methods:
             identity: Identity | None = await method.authenticate(call)
             if identity is not None:
                 return identity

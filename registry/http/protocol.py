@@ -1,16 +1,13 @@
-"""HTTP/1.1 on one connection: uvicorn's httptools protocol, with a fast path for frequent requests.
+"""HTTP/1.1 on one connection, and the limits that keep a client from holding up the server.
 
-Two paths lead to the same handlers. The *ASGI path* uses uvicorn's request cycle, Starlette and
-`pipeline`. The *fast path* skips ASGI messages and Starlette: after it has read the whole request,
-one task runs `pipeline` and writes head and body at once.
+    transport -> httptools -> queue of `_Exchange` -> ASGI application -> transport
 
-    data_received -> httptools -> on_headers_complete -+- fast: collect body, then pipeline -> write
-                                                       +- ASGI: uvicorn cycle -> Starlette ->
-                                                       pipeline
+httptools parses requests as they arrive, and each one joins the queue with its head. The first in
+the queue runs the application in a task. The others wait, so responses leave in the order of their
+requests.
 
-The fast path only takes simple requests: HTTP/1.1, no `Expect`, no chunked body, and no other
-request in progress on the connection. All others, such as pipelined requests, take the ASGI path,
-which can queue and stream. `FAST_PATHS` lists the frequent operations.
+uvicorn's own protocol class does not fit this API. It writes header names in lower case, drops the
+body of a request that offers an upgrade, and lets a blocking query outlive its client.
 
 Deadlines are plain fields. `registry.http.server` compares them with the clock once a second,
 because a timer per request would cost more than reading a key.
@@ -20,270 +17,227 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
+from collections import Counter, deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from http.client import responses
 from typing import Any
 
 import httptools
-from uvicorn.config import Config
-from uvicorn.protocols.http.flow_control import HIGH_WATER_LIMIT
-from uvicorn.protocols.http.httptools_impl import (
-    STATUS_LINE,
-    HttpToolsProtocol,
-    RequestResponseCycle,
-)
-from uvicorn.server import ServerState
-
-from registry.http.api import ApiResponse
-from registry.http.limits import BodyClock, ConnectionLimit, Deadlines, too_many_connections
-from registry.http.pipeline import IncomingRequest, RequestPipeline, encode_value
+import uvicorn
+from starlette.types import Message, Scope
 
 logger = logging.getLogger("registry.http")
 
-#: Operations for the fast path: method -> prefixes of the path.
-FAST_PATHS: dict[bytes, tuple[bytes, ...]] = {
-    b"GET": (b"/v1/kv/", b"/v1/health/service/", b"/v1/catalog/service/", b"/v1/status/"),
-    b"PUT": (b"/v1/kv/",),
-}
-
-#: Requests with a longer body take the ASGI path, which reads only as fast as the handler does.
-FAST_BODY_BYTES_MAX = 512 * 1024
-
-#: Most pipelined requests to queue on a connection before reading from it pauses.
+#: Reading pauses while a connection holds more requests, or more bytes of unread bodies. Until then
+#: it continues, to notice when the client of a blocking query disconnects.
 PIPELINED_MAX = 64
+UNREAD_BYTES_MAX = 512 * 1024
 
-#: How long to discard further input of a rejected client, in seconds.
-LINGER_S = 1.0
-
-#: Most headers of a request, checked after each packet. Programs send about a dozen.
+#: Most headers of a request. Programs send about a dozen.
 HEADERS_MAX = 1000
-
-TOO_MANY_HEADERS = b"431 Request Header Fields Too Large"
 
 #: Largest request line plus headers, the same as in Go's server.
 HEADER_BYTES_MAX = 1 << 20
 
+#: This many connections above a client's limit get an error response. (Consul resets them.) Further
+#: ones are closed at once, so that an attacker cannot keep the server busy with error responses.
+REFUSED_AT_ONCE_MAX = 64
 
-class AsgiCycle(RequestResponseCycle):
-    """One request on the ASGI path. Keeps the spelling of header names and can be cancelled."""
+#: How long to discard further input of a rejected client, in seconds.
+LINGER_S = 1.0
 
-    task: asyncio.Task[None] | None = None
-    until_close = False
-    head = b""
+_HEAD_TOO_LARGE = "431 Request Header Fields Too Large"
 
-    async def run_asgi(self, app: Any) -> None:
-        try:
-            await app(self.scope, self.receive, self.send)
-            if not self.response_complete and not self.disconnected:
-                raise RuntimeError("the application ended without an answer")
-        except Exception:
-            logger.exception("Request failed: path=%s", self.scope["path"])
-            if self.response_started or self.disconnected:
-                self.transport.close()
-            else:
-                await self.send_500_response()
-        finally:
-            self.on_response = _ignore
+_ASGI = {"version": "3.0", "spec_version": "2.3"}
 
-    async def send(self, message: Any) -> None:
-        if self.response_started or message["type"] != "http.response.start":
-            if self.head:
-                message = self._with_head(message)
-            if message is not None:
-                await (self._send_until_close if self.until_close else super().send)(message)
-            return
-        if self.flow.write_paused and not self.disconnected:
-            await self.flow.drain()
-        if self.disconnected:
-            return
-        self.response_started = True
-        self.waiting_for_100_continue = False
-        self.head = self._head(message["status"], message.get("headers", ()))
+_STATUS_LINES = {
+    status: f"HTTP/1.1 {status} {responses.get(status, '')}\r\n".encode()
+    for status in range(100, 600)
+}
 
-    def _with_head(self, message: Any) -> Any:
-        """Write the head, together with the body if this message has all of it, as one packet.
 
-        Return the message if its body is still to be sent, otherwise None.
+@dataclass(slots=True)
+class Deadlines:
+    """Time limits for clients, in seconds. A connection is closed when it exceeds one."""
+
+    head_s: float = 10.0  # from the first byte of a request to the end of its headers
+    body_s: float = 30.0  # between two parts of a body, and for falling behind `body_bytes_per_s`
+    body_bytes_per_s: float = 1024.0  # the average rate that a long body needs
+    answer_s: float = 60.0  # without reading any of a response that is ready to be sent
+    sweep_s: float = 1.0  # how often connections are checked
+    idle_s: float = 120.0  # between requests; longer than connection pools of clients
+
+    def of_next_part(self, begun_s: float, received_bytes: int, now_s: float) -> float:
+        """Return the deadline for the next part of a request body.
+
+        Each byte extends it only a little, so single bytes cannot hold a connection for hours.
         """
-        head, self.head = self.head, b""
-        body = message.get("body", b"")
-        whole = len(body) == self.expected_content_length and not message.get("more_body", False)
-        if self.chunked_encoding or self.until_close or not whole or self.scope["method"] == "HEAD":
-            self.transport.write(head)
-            return message
-        self.transport.write(head + body)
-        self.response_complete = True
-        self.message_event.set()
-        if not self.keep_alive:
-            self.transport.close()
-        self.on_response()
-        return None
+        return min(begun_s + received_bytes / self.body_bytes_per_s, now_s) + self.body_s
 
-    async def _send_until_close(self, message: Any) -> None:
-        """Send a stream to an HTTP/1.0 client: without chunks, and closed at the end."""
-        if self.flow.write_paused and not self.disconnected:
-            await self.flow.drain()
-        if self.disconnected:
-            return
-        self.transport.write(message.get("body", b""))
-        if not message.get("more_body", False):
-            self.response_complete = True
-            self.transport.close()
-            self.on_response()
 
-    def _head(self, status: int, headers: Any) -> bytes:
-        """Return status line and headers. uvicorn would change all header names to lower case."""
-        parts = [STATUS_LINE[status]]
-        for name, value in (*self.default_headers, *headers):
-            lower = name.lower()
-            if lower == b"content-length":
-                self.expected_content_length = int(value)
-                self.chunked_encoding = False
+@dataclass(slots=True)
+class ConnectionLimit:
+    """Counts connections by client address, HTTP and HTTPS together. Unix sockets have no limit."""
+
+    maximum: int  # 0 or less: no limit; may change at run time
+    counts: Counter[str] = field(default_factory=Counter)
+
+    def enter(self, address: str) -> int:
+        """Count a connection. Return 0 if it is allowed, else the client's connections."""
+        self.counts[address] += 1
+        count = self.counts[address]
+        return count if address and 0 < self.maximum < count else 0
+
+    def leave(self, address: str) -> None:
+        self.counts[address] -= 1
+        if not self.counts[address]:
+            del self.counts[address]
+
+
+@dataclass(slots=True, eq=False)
+class _Exchange:
+    """One request and its response."""
+
+    scope: Scope
+    keep_alive: bool
+    expects_continue: bool
+    unread: list[bytes] = field(default_factory=list)  # parts of the request's body
+    body_begun_s: float = 0.0
+    body_bytes: int = 0
+    head: bytes | None = None  # of the response: None until it starts, b"" once it is written
+    is_chunked: bool = False
+    unsent_bytes: int | None = None  # the rest of the response's Content-Length, if it has one
+    is_answered: bool = False
+
+    def start_response(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
+        """Make the head, which leaves in one packet with the first part of the body."""
+        parts = [_STATUS_LINES[status]]
+        for name, value in headers:
             parts += (name, b": ", value, b"\r\n")
+            if name.lower() == b"content-length":
+                self.unsent_bytes = int(value)
         if not self.keep_alive:
             parts.append(b"Connection: close\r\n")
-        if self.chunked_encoding is None and self.scope["http_version"] == "1.0":
-            self.until_close = True
-        elif self.chunked_encoding is None and self.scope["method"] != "HEAD" and status != 304:
-            self.chunked_encoding = True
+        if status == 304 or self.scope["method"] == "HEAD":
+            self.unsent_bytes = 0
+        # HTTP/1.0 has no chunks: a stream ends with the connection.
+        if self.unsent_bytes is None and self.scope["http_version"] != "1.0":
+            self.is_chunked = True
             parts.append(b"Transfer-Encoding: chunked\r\n")
-        parts.append(b"\r\n")
-        return b"".join(parts)
+        self.head = b"".join(parts) + b"\r\n"
+
+    def encode_part(self, part: bytes, is_last: bool) -> bytes:
+        """Return what to write for a part of the response's body."""
+        assert self.head is not None, "the response has started"
+        if self.scope["method"] == "HEAD":
+            part = b""
+        elif self.is_chunked:
+            chunk = b"%x\r\n%b\r\n" % (len(part), part) if part else b""
+            part = chunk + b"0\r\n\r\n" if is_last else chunk
+        elif self.unsent_bytes is not None:
+            self.unsent_bytes -= len(part)
+            if self.unsent_bytes < 0 or (is_last and self.unsent_bytes):
+                raise RuntimeError("the response's body does not match its Content-Length")
+        head, self.head = self.head, b""
+        self.is_answered = is_last
+        return head + part
 
 
-def _ignore() -> None:
-    """Do nothing: the `on_response` callback of a finished request."""
+class ApiProtocol(asyncio.Protocol):
+    """One client connection. uvicorn passes `config` and `server_state`."""
 
-
-class FastCycle:
-    """One request on the fast path, with the fields that uvicorn's protocol reads."""
-
-    __slots__ = (
-        "body",
-        "disconnected",
-        "headers",
-        "keep_alive",
-        "message_event",
-        "method",
-        "more_body",
-        "path",
-        "query",
-        "response_complete",
-        "task",
-    )
-
-    def __init__(self, method: str, path: bytes, query: bytes, headers: dict[str, str]) -> None:
-        self.method, self.path, self.query, self.headers = method, path, query, headers
-        self.body: list[bytes] = []
-        self.disconnected = False
-        self.keep_alive = True
-        self.message_event = _NO_EVENT
-        self.more_body = True
-        self.response_complete = False
-        self.task: asyncio.Task[None] | None = None
-
-    async def read_body(self, limit: int | None) -> bytes:
-        """Return the body, which is already complete and shorter than every limit."""
-        return b"".join(self.body)
-
-
-class _NoEvent:
-    """Replaces the event that only the ASGI path waits for."""
-
-    def set(self) -> None:
-        """Do nothing."""
-
-
-_NO_EVENT = _NoEvent()
-
-
-class ApiProtocol(HttpToolsProtocol):
-    """One client connection."""
+    transport: asyncio.Transport
 
     def __init__(
         self,
-        config: Config,
-        server_state: ServerState,
-        *,
-        request_pipeline: RequestPipeline,
         limit: ConnectionLimit,
         deadlines: Deadlines,
-        loop: asyncio.AbstractEventLoop,
-        fast_path: bool = True,
+        config: uvicorn.Config,
+        server_state: Any,
+        **_: Any,
     ) -> None:
-        super().__init__(config, server_state, {}, loop)
-        #: Set before the first request, because line breaks may precede it.
-        self.headers = []
-        self.request_pipeline = request_pipeline
-        self.limit = limit
-        self.deadlines = deadlines
-        self.fast_path = fast_path
-        self.cycle: Any = None
-        #: The request whose handler is running. `cycle` is the one being read, maybe a later one.
-        self.running: Any = None
-        self.access_log = False
-        self.remote: tuple[str, int] = ("", 0)
-        self.over_limit = 0
-        self.refused = False
+        self._limit, self._deadlines = limit, deadlines
+        self._app, self._server = config.loaded_app, server_state
+        self._loop = asyncio.get_running_loop()
+        self._parser = httptools.HttpRequestParser(self)
+        # The head that is being parsed.
+        self._url = b""
+        self._headers: list[tuple[bytes, bytes]] = []
         self._head_bytes = 0
-        self._reading_head = True
-        #: Whether httptools has read the head of a request with `Upgrade`, and will stop parsing.
-        self._upgrade_offered = False
+        self._expects_continue = False
+        #: The request whose body is being parsed.
+        self._receiving: _Exchange | None = None
+        self._unread_bytes = 0
+        #: Requests without a complete response. `_task` answers the first.
+        self._queue: deque[_Exchange] = deque()
+        self._task: asyncio.Task[None] | None = None
+        #: What to write after the last response, before closing. Once set, input is discarded.
+        self._farewell: bytes | None = None
+        self._reading_paused = self._writing_paused = False
+        #: Wakes the application when it waits for a body, or for room in the send buffer.
+        self._progress = asyncio.Event()
         #: When the sweep closes this connection, in the event loop's time; 0 = never.
         self.deadline_s = 0.0
-        self._body_clock: BodyClock | None = None
         #: Smallest size of the send buffer so far, and when the sweep closes the connection unless
         #: the buffer has shrunk below it; 0 = nothing to send.
         self._send_buffer_bytes = 0
         self._send_deadline_s = 0.0
 
-    # Connection
+    # Called by the event loop
 
     def connection_made(self, transport: Any) -> None:
-        super().connection_made(transport)
-        self.remote = self.client or ("", 0)
-        self.over_limit = self.limit.enter(self.remote[0])
-        self.deadline_s = self.loop.time() + self.deadlines.head_s
-        if self.over_limit > self.limit.drop_above():
+        self.transport = transport
+        self._server.connections.add(self)
+        self.deadline_s = self._loop.time() + self._deadlines.head_s
+        peer = transport.get_extra_info("peername")
+        self._client = peer[:2] if isinstance(peer, tuple) else ("", 0)
+        self._over_limit = self._limit.enter(self._client[0])
+        if self._over_limit and self._over_limit > self._limit.maximum + REFUSED_AT_ONCE_MAX:
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.limit.leave(self.remote[0])
-        super().connection_lost(exc)
-        self.pipeline.clear()
-        running = self.running
-        if running is not None and not running.response_complete:
-            # A blocking query must not outlive its client (compatibility.md, section 1.1).
-            running.disconnected = True
-            running.task.cancel()
+        """Cancel the handler: a query must not outlive its client (compatibility.md, section 1.1).
+
+        The end of the client's input also leads here, because it has probably disconnected.
+        """
+        self._server.connections.discard(self)
+        self._limit.leave(self._client[0])
+        self._abandon_requests()
+        del self._parser  # it refers back to this object
 
     def data_received(self, data: bytes) -> None:
-        if self.refused:
-            return
-        if self._reading_head:
-            self._head_bytes += len(data)
-            if self._head_bytes > HEADER_BYTES_MAX:
-                self._refuse(431, TOO_MANY_HEADERS)
-                return
-        self._parse(data)
-        if self._reading_head and len(self.headers) > HEADERS_MAX:
-            self._refuse(431, TOO_MANY_HEADERS)
-
-    def _parse(self, data: bytes) -> None:
-        rest = memoryview(data)
+        self._head_bytes += len(data)  # the end of a head and each part of a body reset it
+        if self._head_bytes > HEADER_BYTES_MAX:
+            self._reject(431, _HEAD_TOO_LARGE)
         try:
-            while (offered_at := self._parse_until_upgrade(rest)) is not None:
-                rest = rest[offered_at:]
-                self._decline_upgrade()
+            self._parse(data)
         except httptools.HttpParserError:
-            self._refuse(400, b"400 Bad Request")
+            self._reject(400, "400 Bad Request")
+        if len(self._headers) > HEADERS_MAX:
+            self._reject(431, _HEAD_TOO_LARGE)
+        self._regulate_reading()
 
-    def _parse_until_upgrade(self, data: memoryview) -> int | None:
-        """Parse data. Return the end of the first request head that offers an upgrade, or None."""
-        try:
-            self.parser.feed_data(data)
-        except httptools.HttpParserUpgrade as stopped:
-            return int(stopped.args[0]) if self._upgrade_offered else None
-        return None
+    def pause_writing(self) -> None:
+        self._writing_paused = True
+
+    def resume_writing(self) -> None:
+        self._writing_paused = False
+        self._send_deadline_s = 0.0
+        self._progress.set()
+
+    # Parsing. httptools calls the `on_` methods.
+
+    def _parse(self, data: bytes | memoryview) -> None:
+        while self._farewell is None:
+            try:
+                self._parser.feed_data(data)
+                return
+            except httptools.HttpParserUpgrade as stopped:
+                data = memoryview(data)[stopped.args[0] :]
+                if self._farewell is None:
+                    self._decline_upgrade()
 
     def _decline_upgrade(self) -> None:
         """Parse the head again without its `Upgrade` header. The body follows as usual.
@@ -291,248 +245,240 @@ class ApiProtocol(HttpToolsProtocol):
         A server may ignore an upgrade (RFC 9110, section 7.8), but httptools does not read the body
         of a request with one. JDK clients offer `h2c` with every request.
         """
-        self._upgrade_offered = False
-        method, version = self.parser.get_method(), self.parser.get_http_version().encode()
-        lines = [b"%s %s HTTP/%s" % (method, self.url, version)]
-        lines += [b"%s: %s" % header for header in self.headers if header[0] != b"upgrade"]
-        self.parser = httptools.HttpRequestParser(self)
-        self.parser.feed_data(b"\r\n".join(lines) + b"\r\n\r\n")
+        method, version = self._parser.get_method(), self._parser.get_http_version().encode()
+        lines = [b"%s %s HTTP/%s" % (method, self._url, version)]
+        lines += [b"%s: %s" % header for header in self._headers if header[0] != b"upgrade"]
+        self._parser = httptools.HttpRequestParser(self)
+        self._parser.feed_data(b"\r\n".join(lines) + b"\r\n\r\n")
+
+    def on_message_begin(self) -> None:
+        if self._url and self._farewell is None:  # the first head counts from `connection_made`
+            self.deadline_s = self._loop.time() + self._deadlines.head_s
+        self._url, self._headers, self._expects_continue = b"", [], False
+
+    def on_url(self, url: bytes) -> None:
+        self._url += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self._receiving is not None:
+            return  # a trailer must not become a header (RFC 9110, section 6.5.1)
+        name, value = name.lower(), value.rstrip(b" \t")
+        self._headers.append((name, value))
+        if name == b"expect" and value.lower() == b"100-continue":
+            self._expects_continue = True
+
+    def on_headers_complete(self) -> None:
+        if len(self._headers) > HEADERS_MAX:
+            self._reject(431, _HEAD_TOO_LARGE)
+        elif self._over_limit:
+            text = (
+                f"Too many connections from this address: {self._over_limit} are open, "
+                f"the limit is {self._limit.maximum} (limits.http_max_conns_per_client)"
+            )
+            self._reject(429, text, "Retry-After: 1\r\n")
+        parser = self._parser
+        method, version = parser.get_method().decode(), parser.get_http_version()
+        if self._farewell is not None or (parser.should_upgrade() and method != "CONNECT"):
+            return
+        path, query = _split_target(self._url)
+        scope = {
+            "type": "http",
+            "asgi": _ASGI,
+            "http_version": version,
+            "client": self._client,
+            "method": method,
+            "path": path.decode("latin-1"),
+            "raw_path": path,
+            "query_string": query,
+            "headers": self._headers,
+        }
+        keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
+        self._receiving = _Exchange(scope, keep_alive, self._expects_continue)
+        self._queue.append(self._receiving)
+        self._head_bytes = 0
+        self.deadline_s = self._loop.time() + self._deadlines.body_s
+        if self._task is None:
+            self._answer_next()
+
+    def on_body(self, part: bytes) -> None:
+        self._head_bytes = 0
+        exchange = self._receiving
+        if exchange is None or not self._queue:
+            return  # the request is rejected, or answered without its body
+        exchange.unread.append(part)
+        self._unread_bytes += len(part)
+        self._progress.set()
+        now_s = self._loop.time()
+        begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
+        exchange.body_bytes += len(part)
+        self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)
+
+    def on_message_complete(self) -> None:
+        exchange, self._receiving = self._receiving, None
+        self._head_bytes = 0
+        if exchange is not None and self._queue:
+            self.deadline_s = 0.0  # a handler may take any time
+            self._progress.set()
+            if not exchange.keep_alive:
+                self._farewell = b""
+
+    def _regulate_reading(self) -> None:
+        is_full = len(self._queue) > PIPELINED_MAX or self._unread_bytes > UNREAD_BYTES_MAX
+        if is_full != self._reading_paused and not self.transport.is_closing():
+            self._reading_paused = is_full
+            if is_full:
+                self.transport.pause_reading()
+            else:
+                self.transport.resume_reading()
+
+    # Answering
+
+    def _answer_next(self) -> None:
+        """Start the first request of the queue. The server cancels its task when it stops."""
+        if self._queue:
+            self._task = self._loop.create_task(self._answer(self._queue[0]))
+            self._server.tasks.add(self._task)
+        elif self._farewell is not None:
+            self._close_gently(self._farewell)
+        else:
+            self.deadline_s = self._loop.time() + self._deadlines.idle_s
+
+    async def _answer(self, exchange: _Exchange) -> None:
+        try:
+            await self._app(exchange.scope, partial(self._receive, exchange), self._send)
+        except Exception:
+            logger.exception("Request failed: path=%s", exchange.scope["path"])
+            exchange.keep_alive = False
+        finally:
+            if self._queue:  # otherwise the request was abandoned
+                self._finish(self._queue.popleft())
+
+    def _finish(self, exchange: _Exchange) -> None:
+        self._server.tasks.discard(self._task)
+        self._task = None
+        if exchange.unread:
+            self._take_body(exchange)
+        if exchange.is_answered and exchange.keep_alive:
+            self._answer_next()
+            self._regulate_reading()
+            self._progress.set()
+        elif exchange is self._receiving:
+            self._close_gently(b"")
+        else:
+            self._abandon_requests()
+            self.transport.close()
+
+    async def _receive(self, exchange: _Exchange) -> Message:
+        """Return the next part of a body. A plugin's thread may still ask after the response."""
+        while self._queue and not exchange.is_answered and not self.transport.is_closing():
+            if exchange.expects_continue and exchange.head is None:
+                exchange.expects_continue = False
+                self.transport.write(_STATUS_LINES[100] + b"\r\n")
+            more = exchange is self._receiving
+            if exchange.unread or not more:
+                body = self._take_body(exchange)
+                return {"type": "http.request", "body": body, "more_body": more}
+            await self._wait_for_progress()
+        return {"type": "http.disconnect"}
+
+    def _take_body(self, exchange: _Exchange) -> bytes:
+        body = b"".join(exchange.unread)
+        exchange.unread.clear()
+        self._unread_bytes -= len(body)
+        self._regulate_reading()
+        return body
+
+    async def _send(self, message: Message) -> None:
+        while self._writing_paused and self._queue:
+            await self._wait_for_progress()
+        if not self._queue or self.transport.is_closing():
+            return
+        exchange = self._queue[0]
+        if message["type"] == "http.response.start":
+            headers = self._server.default_headers + message["headers"]
+            exchange.start_response(message["status"], headers)
+        else:
+            is_last = not message.get("more_body")
+            self.transport.write(exchange.encode_part(message["body"], is_last))
+
+    async def _wait_for_progress(self) -> None:
+        self._progress.clear()
+        await self._progress.wait()
+
+    # Closing
+
+    def shutdown(self) -> None:
+        """Close the connection after the requests in progress. Called when the server stops."""
+        if self._queue:
+            self._queue[-1].keep_alive = False
+        else:
+            self.transport.close()
 
     def close_if_expired(self, now_s: float) -> None:
         """Close the connection if it has exceeded a deadline. Called by the sweep."""
         # `close()` flushes first, so a client that never reads would keep the connection open.
-        if self.flow.write_paused or self.transport.is_closing():
-            self._watch_send_buffer(now_s)
+        if self._writing_paused or self.transport.is_closing():
+            unsent_bytes = self.transport.get_write_buffer_size()
+            if not self._send_deadline_s or unsent_bytes < self._send_buffer_bytes:
+                self._send_buffer_bytes = unsent_bytes
+                self._send_deadline_s = now_s + self._deadlines.answer_s
         if 0 < self._send_deadline_s < now_s:
             self.transport.abort()
+        elif self.deadline_s and self._reading_paused and len(self._queue) > 1:
+            # The client cannot finish its request while it waits for earlier ones.
+            self.deadline_s = now_s + self._deadlines.body_s
         elif 0 < self.deadline_s < now_s:
             self.transport.close()
 
-    def resume_writing(self) -> None:
-        super().resume_writing()
-        self._send_deadline_s = 0.0
-
-    def _watch_send_buffer(self, now_s: float) -> None:
-        """If the send buffer stops shrinking, the client has stopped reading."""
-        unsent_bytes = self.transport.get_write_buffer_size()
-        if not self._send_deadline_s or unsent_bytes < self._send_buffer_bytes:
-            self._send_buffer_bytes = unsent_bytes
-            self._send_deadline_s = now_s + self.deadlines.answer_s
-
-    def eof_received(self) -> None:
-        """Do nothing. asyncio then closes the connection: the client has probably disconnected."""
-
-    def _refuse(self, status: int, text: bytes, headers: bytes = b"") -> None:
-        """Send an error response without running a handler, and close the connection.
-
-        Further input is discarded until the client closes, for `LINGER_S` at most. Closing with
-        unread input would reset the connection, and the client might never see the response.
-        """
-        if self.refused or self.transport.is_closing():
+    def _reject(self, status: int, text: str, headers: str = "") -> None:
+        """Answer the request being parsed with an error, after all earlier ones. Then close."""
+        if self._farewell is not None:
             return
-        self.refused = True
-        self.transport.write(
-            b"%sContent-Type: text/plain; charset=utf-8\r\n%sContent-Length: %d\r\n"
-            b"Connection: close\r\n\r\n%s" % (STATUS_LINE[status], headers, len(text), text)
+        response = (
+            f"Content-Type: text/plain; charset=utf-8\r\n{headers}"
+            f"Content-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}"
         )
-        if not self.transport.can_write_eof():
-            self.transport.close()
-            return
-        self.transport.write_eof()
-        self.flow.resume_reading()
-        self.deadline_s = self.loop.time() + LINGER_S
-
-    # Parser callbacks
-
-    def on_message_begin(self) -> None:
-        self.url = b""
-        self.expect_100_continue = False
-        self.headers = []
-        if not self.deadline_s or self.cycle is not None:
-            self.deadline_s = self.loop.time() + self.deadlines.head_s
-
-    def on_headers_complete(self) -> None:
-        if self.refused:
-            self._reading_head = False
-            return
-        if self.parser.should_upgrade() and self.parser.get_method() != b"CONNECT":
-            self._upgrade_offered = True
-            return
-        self._reading_head = False
-        if self.over_limit:
-            status, text, headers = too_many_connections(self.limit.maximum, self.over_limit)
-            self._refuse(status, text, headers)
-            return
-        cycle = self.cycle
-        free = cycle is None or cycle.response_complete
-        if free and self.fast_path and not self.expect_100_continue and not self.pipeline:
-            method = self.parser.get_method()
-            starts = FAST_PATHS.get(method)
-            if starts and self.url.startswith(starts) and self._begin_fast(method.decode()):
-                return
-        self._begin_asgi(free)
-
-    def _begin_fast(self, method: str) -> bool:
-        headers = {}
-        for name, value in self.headers:
-            headers[name.decode("latin-1")] = value.decode("utf-8", "surrogateescape")
-        length = headers.get("content-length", "0")
-        if "transfer-encoding" in headers or not length.isdigit():
-            return False
-        if int(length) > min(
-            FAST_BODY_BYTES_MAX, self.request_pipeline.agent.config.limits.kv_max_value_size
-        ):
-            return False
-        if self.parser.get_http_version() != "1.1":
-            return False
-        path, _, query = self.url.partition(b"?")
-        cycle = FastCycle(method, path, query.partition(b"#")[0], headers)
-        cycle.keep_alive = self.parser.should_keep_alive()
-        self.cycle = cycle
-        self._begin_body()
-        return True
-
-    def _begin_body(self) -> None:
-        self._body_clock = None  # created by the first part: most requests have no body
-        self.deadline_s = self.loop.time() + self.deadlines.body_s
-
-    def _begin_asgi(self, free: bool) -> None:
-        http_version = self.parser.get_http_version()
-        try:
-            parsed = httptools.parse_url(self.url)
-            raw_path, query = parsed.path or b"/", parsed.query or b""
-        except httptools.HttpParserInvalidURLError:
-            raw_path, _, query = self.url.partition(b"?")
-        self.scope = {
-            "type": "http",
-            "asgi": {"version": self.asgi_version, "spec_version": "2.3"},
-            "http_version": http_version,
-            "server": self.server,
-            "client": self.client,
-            "scheme": self.scheme or "http",
-            "method": self.parser.get_method().decode("ascii"),
-            "root_path": "",
-            "path": raw_path.decode("latin-1"),
-            "raw_path": raw_path,
-            "query_string": query,
-            "headers": self.headers,
-            "state": {},
-        }
-        self.cycle = AsgiCycle(
-            scope=self.scope,
-            transport=self.transport,
-            flow=self.flow,
-            logger=logger,
-            access_logger=logger,
-            access_log=False,
-            default_headers=self.server_state.default_headers,
-            message_event=asyncio.Event(),
-            expect_100_continue=self.expect_100_continue,
-            keep_alive=self._keeps_alive(http_version),
-            on_response=self.on_response_complete,
-        )
-        self._begin_body()
-        if free:
-            self._start_asgi_task(self.cycle, self.app)
-        else:
-            # Keep reading, to notice when the client of a blocking query disconnects.
-            if len(self.pipeline) >= PIPELINED_MAX:
-                self.flow.pause_reading()
-            self.pipeline.appendleft((self.cycle, self.app))
-
-    def _keeps_alive(self, http_version: str) -> bool:
-        plain = http_version == "1.1" and not self.parser.should_upgrade()
-        return plain and self.parser.should_keep_alive()
-
-    def _start_asgi_task(self, cycle: Any, app: Any) -> None:
-        self._run(cycle, cycle.run_asgi(app))
-
-    def _run(self, cycle: Any, work: Any) -> None:
-        """Start a task for the request. The server cancels and awaits it when it stops."""
-        task: asyncio.Task[None] = self.loop.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        cycle.task = task
-        self.running = cycle
-
-    def on_body(self, body: bytes) -> None:
-        cycle = self.cycle
-        if self.refused or cycle.response_complete:
-            return
-        now_s = self.loop.time()
-        if self._body_clock is None:
-            self._body_clock = BodyClock(self.deadlines, now_s)
-        self.deadline_s = self._body_clock.received(len(body), now_s)
-        if type(cycle) is FastCycle:
-            cycle.body.append(body)
-            return
-        cycle.body += body
-        if len(cycle.body) > HIGH_WATER_LIMIT:
-            self.flow.pause_reading()
-        cycle.message_event.set()
-
-    def on_message_complete(self) -> None:
-        if self._upgrade_offered:
-            return
-        self._reading_head = True
-        self._head_bytes = 0
-        cycle = self.cycle
-        if self.refused or cycle is None or cycle.response_complete:
-            return
+        self._farewell = _STATUS_LINES[status] + response.encode()
+        broken, self._receiving = self._receiving, None
+        if broken is not None and self._queue:
+            self._queue.pop()
+        if broken is not None and broken.head is not None:
+            self._farewell = b""  # a request gets only one response
         self.deadline_s = 0.0
-        cycle.more_body = False
-        if type(cycle) is FastCycle:
-            self._run(cycle, self._answer(cycle))
-        else:
-            cycle.message_event.set()
+        if not self._queue:
+            self._close_gently(self._farewell)
 
-    # Fast path
+    def _close_gently(self, farewell: bytes) -> None:
+        """Write the last bytes, and discard input until the client closes, for `LINGER_S` at most.
 
-    async def _answer(self, cycle: FastCycle) -> None:
-        incoming = IncomingRequest(
-            cycle.method, cycle.path, cycle.query, cycle.headers, cycle.read_body, self.remote
-        )
-        try:
-            response = await self.request_pipeline.answer(incoming)
-            wire = self._encode(cycle, response)
-        except Exception:
-            logger.exception("Request failed: path=%s", cycle.path)
-            cycle.response_complete = True
-            self._refuse(500, b"Internal Server Error")
-            return
-        unsent = response.pieces or deque()
-        unsent.appendleft(wire)
-        while unsent:
-            if self.flow.write_paused:
-                await self.flow.drain()
-            if cycle.disconnected:
-                return
-            self.transport.write(unsent.popleft())
-        cycle.response_complete = True
-        if not cycle.keep_alive:
-            self.transport.close()
-        self.on_response_complete()
-
-    def _encode(self, cycle: FastCycle, response: ApiResponse) -> bytes:
-        parts = [STATUS_LINE[response.status]]
-        for name, value in self.server_state.default_headers:
-            parts += (name, b": ", value, b"\r\n")
-        for header, text in response.headers:
-            parts += (header.encode("ascii"), b": ", encode_value(text), b"\r\n")
-        body = response.body
-        length = len(body) if response.pieces is None else sum(map(len, response.pieces))
-        parts.append(b"Content-Length: %d\r\n" % length)
-        parts.append(b"\r\n" if cycle.keep_alive else b"Connection: close\r\n\r\n")
-        parts.append(body)
-        return b"".join(parts)
-
-    def on_response_complete(self) -> None:
-        self.server_state.total_requests += 1
+        Closing with unread input resets the connection, so the client might miss the response.
+        """
+        self._abandon_requests()
         if self.transport.is_closing():
             return
-        self.flow.resume_reading()
-        if self.pipeline:
-            cycle, app = self.pipeline.pop()
-            self._start_asgi_task(cycle, app)
+        self.transport.write(farewell)
+        if self.transport.can_write_eof():
+            self.transport.write_eof()
+            self._regulate_reading()
+            self.deadline_s = self._loop.time() + LINGER_S
         else:
-            self.deadline_s = self.loop.time() + self.deadlines.idle_s
+            self.transport.close()
+
+    def _abandon_requests(self) -> None:
+        self._queue.clear()
+        self._farewell, self._unread_bytes = b"", 0
+        self._progress.set()
+        if self._task is not None:
+            self._task.add_done_callback(self._server.tasks.discard)
+            self._task.cancel()
+            self._task = None
+
+
+def _split_target(target: bytes) -> tuple[bytes, bytes]:
+    """Return the path and the query. Proxies send a whole URL (RFC 9112, section 3.2.2)."""
+    if not target.startswith(b"/"):
+        with suppress(httptools.HttpParserInvalidURLError):
+            url = httptools.parse_url(target)
+            return url.path or b"/", url.query or b""
+    path, _, query = target.partition(b"#")[0].partition(b"?")
+    return path, query

@@ -7,10 +7,11 @@ lacks the final slash of a pattern, or is not normalized, the client is redirect
 from __future__ import annotations
 
 import posixpath
-import re
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from urllib.parse import quote
+
+import msgspec
 
 from registry.http.api import Handler, Route, Routes
 from registry.http.operations import Operation
@@ -21,8 +22,6 @@ METHOD_ORDER = ("GET", "POST", "PUT", "DELETE")
 #: Characters that stay unescaped in the path of a Location header.
 _SAFE_IN_PATH = "$&+,/:;=@~"
 
-_BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
-
 
 @dataclass(frozen=True, slots=True)
 class RoutedPattern:
@@ -30,12 +29,14 @@ class RoutedPattern:
 
     pattern: str
     handlers: dict[str, Handler]
-    allow: str
-    operations: dict[str, tuple[Operation, ...]] = field(default_factory=dict)
+    operations: dict[str, tuple[Operation, ...]]
+
+    @property
+    def allow(self) -> str:
+        return ",".join(["OPTIONS", *(name for name in METHOD_ORDER if name in self.handlers)])
 
 
-@dataclass(frozen=True, slots=True)
-class Match:
+class Match(msgspec.Struct, frozen=True):
     endpoint: RoutedPattern
     argument: str
 
@@ -44,9 +45,8 @@ class Router:
     """Joins route tables. Raises `ValueError` if two of them serve the same operation."""
 
     def __init__(self, tables: Iterable[Routes] = ()) -> None:
-        self._exact: dict[str, Match] = {}
-        self._prefixes: dict[str, RoutedPattern] = {}
-        self._depth_max = 0
+        self._patterns: dict[str, RoutedPattern] = {}
+        self._length_max = 0
         for table in tables:
             self.include(table)
 
@@ -56,47 +56,33 @@ class Router:
                 self.add(method, pattern, route)
 
     def add(self, method: str, pattern: str, route: Route) -> None:
-        known = self.endpoint(pattern)
-        handlers = dict(known.handlers) if known else {}
-        operations = dict(known.operations) if known else {}
-        if method in handlers:
+        endpoint = self._patterns.setdefault(pattern, RoutedPattern(pattern, {}, {}))
+        if method in endpoint.handlers:
             raise ValueError(f"{method} {pattern} is served twice")
-        handlers[method], operations[method] = route
-        methods = [name for name in METHOD_ORDER if name in handlers]
-        allow = ",".join(["OPTIONS", *methods])
-        endpoint = RoutedPattern(pattern, handlers, allow, operations)
-        self._exact[pattern] = Match(endpoint, "")
-        if pattern.endswith("/"):
-            self._prefixes[pattern] = endpoint
-            self._depth_max = max(self._depth_max, pattern.count("/"))
+        endpoint.handlers[method], endpoint.operations[method] = route
+        self._length_max = max(self._length_max, len(pattern))
 
     def endpoint(self, pattern: str) -> RoutedPattern | None:
-        match = self._exact.get(pattern)
-        return match.endpoint if match else None
+        return self._patterns.get(pattern)
 
     def endpoints(self) -> list[RoutedPattern]:
         """Return all endpoints, sorted by pattern."""
-        return [self._exact[pattern].endpoint for pattern in sorted(self._exact)]
+        return [self._patterns[pattern] for pattern in sorted(self._patterns)]
 
     def find(self, path: str) -> Match | None:
         """Return the endpoint for a normalized path, with the rest of the path as argument."""
-        if (match := self._exact.get(path)) is not None:
-            return match
-        best, cut = None, 0
-        end = path.find("/", 1)
-        for _ in range(self._depth_max):
-            if end < 0:
-                break
-            endpoint = self._prefixes.get(path[: end + 1])
-            if endpoint is not None:
-                best, cut = endpoint, end + 1
-            end = path.find("/", end + 1)
-        return Match(best, path[cut:]) if best is not None else None
+        if path in self._patterns:
+            return Match(self._patterns[path], "")
+        slash = self._length_max
+        while (slash := path.rfind("/", 0, slash)) > 0:  # the pattern "/" is no prefix
+            if endpoint := self._patterns.get(path[: slash + 1]):
+                return Match(endpoint, path[slash + 1 :])
+        return None
 
     def redirect(self, path: str) -> str | None:
         """Return the path to redirect to, or None if `path` needs no redirect."""
         clean = clean_path(path)
-        if clean not in self._exact and clean + "/" in self._prefixes:
+        if clean not in self._patterns and clean + "/" in self._patterns:
             return clean + "/"
         return clean if clean != path else None
 
@@ -109,10 +95,6 @@ def clean_path(path: str) -> str:
         return path
     clean = posixpath.normpath(path).replace("//", "/")
     return clean + "/" if path.endswith("/") and clean != "/" else clean
-
-
-def has_bad_escape(raw_path: bytes) -> bool:
-    return b"%" in raw_path and _BAD_ESCAPE.search(raw_path) is not None
 
 
 def is_printable(path: str) -> bool:

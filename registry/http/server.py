@@ -1,24 +1,29 @@
-"""The HTTP server: listens on every configured address and closes connections that time out."""
+"""The HTTP server: listens on every configured address and closes connections that time out.
+
+uvicorn accepts connections and gives each to an `ApiProtocol`. This module starts and stops it step
+by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten times a second
+and delay every restart.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import logging
+import os
 import socket
 import ssl
 from email.utils import formatdate
-from pathlib import Path
+from functools import partial
 from typing import Any
 
-from uvicorn.config import Config
-from uvicorn.server import ServerState
+import uvicorn
+from starlette.middleware.errors import ServerErrorMiddleware
 
 from registry.agent.facade import AgentFacade
 from registry.config.tls import server_context
 from registry.errors import ConfigError
-from registry.http.app import create_app, create_pipeline, refresh_plugins
-from registry.http.limits import ConnectionLimit, Deadlines
+from registry.http.app import build_routes
 from registry.http.listening import (
     BACKLOG,
     HttpAddress,
@@ -27,7 +32,7 @@ from registry.http.listening import (
     open_socket,
 )
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol
+from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines
 
 logger = logging.getLogger("registry.http")
 
@@ -56,20 +61,19 @@ class HttpServer:
         listeners: list[HttpAddress] | None = None,
         deadlines: Deadlines | None = None,
         request_pipeline: RequestPipeline | None = None,
-        fast_path: bool = True,
     ) -> None:
         self.agent = agent
         self.listeners = configured_listeners(agent.config) if listeners is None else listeners
         self._sockets: OpenSockets = {} if sockets is None else sockets
         self.deadlines = deadlines or Deadlines()
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
-        self.request_pipeline = request_pipeline or create_pipeline(agent)
-        self.app = create_app(self.request_pipeline)
-        self.state = ServerState()
+        self.request_pipeline = request_pipeline or RequestPipeline(agent, *build_routes(agent))
+        self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines)
+        self._uvicorn = _create_uvicorn(self.request_pipeline, self._protocol)
+        #: The open connections, and the tasks of the requests in progress.
+        self.state = self._uvicorn.server_state
         self.drain_s = DRAIN_S
-        self._fast_path = fast_path
         self._servers: list[asyncio.Server] = []
-        self._paths: list[Path] = []
         self._sweeper: asyncio.TimerHandle | None = None
         self._late: set[asyncio.Task[None]] = set()
         #: TLS settings of new connections, or None if no listener uses TLS.
@@ -87,7 +91,9 @@ class HttpServer:
         self.agent = agent
         self.limit.maximum = agent.config.limits.http_max_conns_per_client
         self.request_pipeline.configure(agent)
-        refresh_plugins(self.request_pipeline)
+        plugins = agent.plugins
+        if plugins is not None and plugins.generation != self.request_pipeline.plugin_generation:
+            self.request_pipeline.install(*build_routes(agent))
         if self._tls is not None:
             self._renew_certificate()
 
@@ -120,51 +126,36 @@ class HttpServer:
             logger.error("the HTTPS certificate is not renewed: error=%s", problem)
 
     async def start(self) -> None:
-        loop = asyncio.get_running_loop()
-        config = Config(self.app, lifespan="off", log_config=None, ws="none", date_header=False)
-        config.load()
-
-        def connect() -> ApiProtocol:
-            return ApiProtocol(
-                config,
-                self.state,
-                request_pipeline=self.request_pipeline,
-                limit=self.limit,
-                deadlines=self.deadlines,
-                loop=loop,
-                fast_path=self._fast_path,
-            )
-
         try:
             for listener in self.listeners:
-                await self._listen(loop, connect, listener)
+                await self._listen(listener)
         except BaseException:
             await self.stop()
             raise
         self._sweep()
 
-    async def _listen(
-        self, loop: asyncio.AbstractEventLoop, connect: Any, listener: HttpAddress
-    ) -> None:
+    async def _listen(self, listener: HttpAddress) -> None:
         config = self.agent.config
         context = self._tls_context() if listener.tls else None
-        handshake_s = config.limits.https_handshake_timeout_ns / 1e9 if context else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            server = await loop.create_server(
-                connect,
-                sock=sock,
-                ssl=context,
-                backlog=BACKLOG,
-                ssl_handshake_timeout=handshake_s,
-            )
+            if context is None:
+                await self._uvicorn.startup([sock])
+                server = self._uvicorn.servers[-1]
+            else:  # uvicorn cannot limit the time of a handshake
+                server = await asyncio.get_running_loop().create_server(
+                    partial(self._protocol, self._uvicorn.config, self.state),
+                    sock=sock,
+                    ssl=context,
+                    backlog=BACKLOG,
+                    ssl_handshake_timeout=config.limits.https_handshake_timeout_ns / 1e9,
+                )
         except BaseException:
             sock.close()
             raise
         self._servers.append(server)
         name = sock.getsockname()
         if sock.family == socket.AF_UNIX:
-            self._paths.append(Path(name))
             self.addresses.append(name)
         else:
             self.addresses.append((name[0], name[1]))
@@ -192,11 +183,11 @@ class HttpServer:
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
-        for server in self._servers:
+        for server, address in zip(self._servers, self.addresses, strict=False):
             server.close()
-        for path in self._paths:
-            with contextlib.suppress(OSError):
-                path.unlink()
+            if isinstance(address, str):
+                with contextlib.suppress(OSError):
+                    os.unlink(address)
         for connection in list(self.state.connections):
             connection.shutdown()
         for task in self._late:
@@ -209,7 +200,6 @@ class HttpServer:
         for connection in list(self.state.connections):
             connection.transport.abort()
         self._servers.clear()
-        self._paths.clear()
 
     def _sweep(self) -> None:
         """Close expired connections and update the Date header. Repeat every `sweep_s`."""
@@ -219,3 +209,18 @@ class HttpServer:
         for connection in list(self.state.connections):
             connection.close_if_expired(now)  # type: ignore[union-attr]
         self._sweeper = loop.call_later(self.deadlines.sweep_s, self._sweep)
+
+
+def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
+    config = uvicorn.Config(
+        ServerErrorMiddleware(pipeline),
+        http=protocol,
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        backlog=BACKLOG,
+    )
+    config.load()
+    server = uvicorn.Server(config)
+    server.lifespan = config.lifespan_class(config)
+    return server

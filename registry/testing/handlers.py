@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.http.api import ApiResponse, HttpError, Routes
+from registry.http.api import ApiResponse, Routes
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.http.routing import Router
 
@@ -32,17 +32,15 @@ class Handlers:
         sent = msgspec.json.encode(json) if json is not None else body
         path, _, query = url.encode().partition(b"?")
 
-        async def read_body(limit: int | None) -> bytes:
-            if limit is not None and len(sent) > limit:
-                raise HttpError(413, "too large")
-            return sent
+        async def receive() -> dict[str, Any]:
+            return {"type": "http.request", "body": sent, "more_body": False}
 
         incoming = IncomingRequest(
             method=method,
             raw_path=path,
             query=query,
             headers={"content-length": str(len(sent)), **(headers or {})},
-            read_body=read_body,
+            receive=receive,
         )
         return await self._pipeline.answer(incoming)
 

@@ -10,9 +10,9 @@ from registry.agent.facade import AgentFacade, Backend
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
-from registry.http.limits import Deadlines
 from registry.http.listening import HttpAddress
 from registry.http.pipeline import RequestPipeline
+from registry.http.protocol import Deadlines
 from registry.http.server import HttpServer
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
@@ -94,7 +94,6 @@ async def serving(
     *,
     deadlines: Deadlines | None = None,
     request_pipeline: RequestPipeline | None = None,
-    fast_path: bool = True,
 ) -> AsyncIterator[HttpServer]:
     """Serve the API on 127.0.0.1 at `server.port` until the block ends."""
     listeners = [HttpAddress("127.0.0.1", 0)]
@@ -103,7 +102,6 @@ async def serving(
         listeners=listeners,
         deadlines=deadlines,
         request_pipeline=request_pipeline,
-        fast_path=fast_path,
     )
     await server.start()
     try:

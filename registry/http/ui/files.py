@@ -14,10 +14,13 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import stat
 from functools import cache
 from hashlib import blake2b
 from mimetypes import MimeTypes
 from pathlib import Path
+
+from starlette.staticfiles import StaticFiles
 
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
@@ -71,6 +74,8 @@ class _Files:
     def __init__(self, config: AgentConfig) -> None:
         self._is_ours = not config.ui_dir
         self._directory = Path(config.ui_dir or BUILT)
+        # Resolves links on each lookup, so an update may switch the directory to a new version.
+        self._files = StaticFiles(directory=self._directory, check_dir=False)
         self._path = ui_path(config).encode()
 
     async def answer(self, request: ApiRequest) -> ApiResponse:
@@ -116,12 +121,9 @@ class _Files:
 
     def _read(self, name: str) -> bytes | None:
         """Return the content of a file, or None if it does not exist inside the directory."""
-        # Resolved each time: the directory may be a link that an update switches to a new version.
-        directory = os.path.realpath(self._directory)
         try:
-            path = Path(os.path.realpath(os.path.join(directory, name)))
-            is_inside = path.is_relative_to(directory) and path.is_file()
-            return path.read_bytes() if is_inside else None
+            path, found = self._files.lookup_path(name)
+            return Path(path).read_bytes() if found and stat.S_ISREG(found.st_mode) else None
         except (OSError, ValueError):  # no permission, or an invalid file name
             return None
 

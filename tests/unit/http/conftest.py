@@ -25,10 +25,9 @@ async def serve() -> AsyncIterator[Callable[..., Awaitable[HttpServer]]]:
         yield start
 
 
-@pytest.fixture(params=["short", "long"])
-async def server(request: pytest.FixtureRequest, serve: Any) -> HttpServer:
-    """A default server, once with and once without the fast path: both must respond alike."""
-    started: HttpServer = await serve(server={"fast_path": request.param == "short"})
+@pytest.fixture
+async def server(serve: Any) -> HttpServer:
+    started: HttpServer = await serve()
     return started
 
 

@@ -10,7 +10,7 @@ from html.parser import HTMLParser
 
 import pytest
 
-from registry.http.compression import FILE_LEVEL, compress
+from registry.http.formatting import FILE_LEVEL, compress
 from registry.http.ui.files import BUILT, PAGE
 
 FIRST_BYTES_MAX = 100_000

@@ -15,10 +15,9 @@ import pytest
 from registry.config.values import Addresses, AgentConfig, LimitsConfig, Ports, UnixSockets
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.limits import BodyClock, ConnectionLimit, Deadlines
 from registry.http.listening import HttpAddress, configured_listeners, early_sockets
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import HEADER_BYTES_MAX
+from registry.http.protocol import HEADER_BYTES_MAX, ConnectionLimit, Deadlines
 from registry.http.routing import Router
 from registry.http.server import HttpServer
 from registry.testing import storage
@@ -241,22 +240,19 @@ def _blocking(asleep: dict[str, int]) -> Routes:
     return routes
 
 
-@pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("pipelined", [b"", GET, b"GET /v1/awake HTTP/1.1\r\nHost: x\r\n\r\n"])
 async def test_a_blocking_query_ends_when_its_client_disconnects(
-    serve: Any, fast_path: bool, pipelined: bytes
+    serve: Any, pipelined: bytes
 ) -> None:
     asleep = {"now": 0}
     request_pipeline = RequestPipeline(make_facade(), Router([_blocking(asleep)]))
-    server: HttpServer = await serve(
-        server={"request_pipeline": request_pipeline, "fast_path": fast_path}
-    )
+    server: HttpServer = await serve(server={"request_pipeline": request_pipeline})
     async with connect(server.port) as wire:
         await wire.send(GET + pipelined)
         await until(lambda: asleep["now"] == 1)
     await until(lambda: asleep["now"] == 0)
     await until(lambda: not server.state.tasks)
-    assert server.limit.connections("127.0.0.1") == 0
+    assert server.limit.counts["127.0.0.1"] == 0
 
 
 async def test_stopping_ends_blocking_queries(serve: Any) -> None:
@@ -311,7 +307,7 @@ async def test_a_client_over_its_connection_limit_gets_429(serve: Any) -> None:
             )
             assert await third.ended()
         assert (await first.request(GET)).status == 404
-    await until(lambda: server.limit.connections("127.0.0.1") == 0)
+    await until(lambda: server.limit.counts["127.0.0.1"] == 0)
     async with connect(server.port) as again:
         assert (await again.request(GET)).status == 404
 
@@ -322,7 +318,7 @@ def test_connections_are_counted_by_address() -> None:
     limit.leave("a")
     limit.leave("a")
     limit.leave("")
-    assert (limit.connections("a"), limit.enter("a")) == (0, 0)
+    assert (limit.counts["a"], limit.enter("a")) == (0, 0)
     limit.maximum = 0
     assert limit.enter("a") == 0
 
@@ -375,11 +371,10 @@ async def drip(wire: Any, data: bytes) -> int:
 
 def test_the_deadline_of_a_body_grows_with_its_size() -> None:
     deadlines = Deadlines(body_s=30, body_bytes_per_s=1000)
-    steady = BodyClock(deadlines, 100)
-    assert steady.received(1000, 101) == 131  # fast enough: 30 s from now
-    assert steady.received(1000, 131) == 132  # too slow: the lead is used up
-    slow = BodyClock(deadlines, 100)
-    assert [slow.received(1, 129), slow.received(1, 130)] == [130.001, 130.002]
+    assert deadlines.of_next_part(100, 1000, 101) == 131  # fast enough: 30 s from now
+    assert deadlines.of_next_part(100, 2000, 131) == 132  # too slow: the lead is used up
+    assert deadlines.of_next_part(100, 1, 129) == 130.001
+    assert deadlines.of_next_part(100, 2, 130) == 130.002
 
 
 async def test_a_client_that_does_not_read_is_disconnected(serve: Any) -> None:
@@ -392,8 +387,8 @@ async def test_a_client_that_does_not_read_is_disconnected(serve: Any) -> None:
     with socket.create_connection(("127.0.0.1", server.port)) as deaf:
         deaf.setblocking(False)
         await asyncio.get_running_loop().sock_sendall(deaf, GET * 30)
-        await until(lambda: server.limit.connections("127.0.0.1") == 1)
-        await until(lambda: server.limit.connections("127.0.0.1") == 0)
+        await until(lambda: server.limit.counts["127.0.0.1"] == 1)
+        await until(lambda: server.limit.counts["127.0.0.1"] == 0)
         await until(lambda: not server.state.tasks)
 
 

@@ -76,13 +76,12 @@ async def filled() -> PagingBackend:
     return backend
 
 
-@pytest.mark.parametrize("fast_path", [True, False])
 @pytest.mark.parametrize("encoding", ["identity", "gzip"])
 async def test_a_long_response_is_the_same_as_a_short_one(
-    serve: Callable[..., Awaitable[HttpServer]], fast_path: bool, encoding: str
+    serve: Callable[..., Awaitable[HttpServer]], encoding: str
 ) -> None:
     backend = await filled()
-    server = await serve(backend=backend, server={"fast_path": fast_path})
+    server = await serve(backend=backend)
 
     async def answer(client: httpx.AsyncClient, url: str) -> tuple[int, bytes, dict[str, Any]]:
         response = await client.get(url, headers={"Accept-Encoding": encoding})

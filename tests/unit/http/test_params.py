@@ -11,8 +11,8 @@ from registry.config.values import AgentConfig
 from registry.http import params
 from registry.http.api import ApiRequest, HttpError
 from registry.http.cache_control import CacheControl
-from registry.http.compression import accepts_gzip, compress
 from registry.http.errors import check
+from registry.http.formatting import accepts_gzip, compress
 from registry.state.base import ReadOptions, Refused
 from registry.testing.serving import make_facade
 

@@ -1,0 +1,111 @@
+"""Formats the body of a response as the client asks: escaped, indented and compressed."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import zlib
+from collections import deque
+from collections.abc import Iterator
+from functools import partial
+
+import msgspec
+
+from registry.background import Pace, in_background
+from registry.http.api import ApiResponse
+
+#: Longer bodies are compressed in a thread: they take more than a millisecond.
+LONG_BODY_BYTES = 32 * 1024
+
+#: Most responses are short. Compared to the default level, this one needs a third of the time and
+#: makes the result a few percent larger.
+LEVEL = 3
+
+#: For files, which browsers cache: a seventh smaller, but five times slower.
+FILE_LEVEL = 9
+
+_GZIP_FORMAT = 31  # zlib's `wbits`
+
+_WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
+
+
+async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
+    """Give the response its final body, and the headers that describe the encoding."""
+    gzip = accept_encoding is not None and accepts_gzip(accept_encoding)
+    if response.pieces is not None:
+        text = _one_array(response.pieces, pretty)
+        response.pieces = await in_background(
+            lambda pace: deque(_compressed(pace, text) if gzip else pace.through(text))
+        )
+    elif body := response.body:
+        if response.is_json:
+            body = _format_json(body, pretty) + (b"\n" if pretty else b"")
+            response.is_json = False
+        if gzip:
+            pack = partial(compress, body, FILE_LEVEL if response.is_file else LEVEL)
+            body = await asyncio.to_thread(pack) if len(response.body) > LONG_BODY_BYTES else pack()
+        response.body = body
+    response.headers.append(("Vary", "Accept-Encoding"))
+    if gzip and (response.body or response.pieces):
+        response.headers.append(("Content-Encoding", "gzip"))
+
+
+def _format_json(body: bytes, pretty: bool) -> bytes:
+    """Escape `<`, `>`, `&`, U+2028 and U+2029, which occur only in strings. Indent if `pretty`."""
+    body = body.replace(b"<", b"\\u003c").replace(b">", b"\\u003e").replace(b"&", b"\\u0026")
+    if not body.isascii() and b"\xe2\x80" in body:
+        body = body.replace(b"\xe2\x80\xa8", b"\\u2028").replace(b"\xe2\x80\xa9", b"\\u2029")
+    return msgspec.json.format(body, indent=4) if pretty else body
+
+
+def accepts_gzip(header: str) -> bool:
+    """Whether `Accept-Encoding` lists gzip with a weight above 0. `*` does not count (observed)."""
+    for part in header.lower().split(","):
+        coding, *parameters = (piece.strip() for piece in part.split(";"))
+        if coding == "gzip":
+            return _weight(parameters) > 0
+    return False
+
+
+def _weight(parameters: list[str]) -> float:
+    for parameter in parameters:
+        name, _, value = parameter.partition("=")
+        if name.strip() == "q":
+            value = value.strip()
+            return float(value) if _WEIGHT.fullmatch(value) else 1.0
+    return 1.0
+
+
+def compress(body: bytes, level: int = LEVEL) -> bytes:
+    """Return `body` as one gzip member. Without time stamp, so equal input has equal output."""
+    return zlib.compress(body, level, _GZIP_FORMAT)
+
+
+def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[bytes]:
+    if not pieces:
+        yield b"[]\n" if pretty else b"[]"
+        return
+    opening, comma, closing = (b"[\n", b",\n", b"\n]\n") if pretty else (b"[", b",", b"]")
+    cut = 2 if pretty else 1  # length of a bracket, and with `pretty` of the line break next to it
+    before = opening
+    while pieces:
+        piece = _format_json(pieces.popleft(), pretty)  # frees the memory of each part at once
+        yield before + piece[cut:-cut]
+        before = comma
+    yield closing
+
+
+def _compressed(pace: Pace, text: Iterator[bytes]) -> Iterator[bytes]:
+    compressor = zlib.compressobj(LEVEL, wbits=_GZIP_FORMAT)
+    for piece in text:
+        pace.step()
+        packed = compressor.compress(piece)
+        pace.begin()  # zlib releases the GIL, so its time does not count for this slice
+        if packed:
+            yield packed
+    yield compressor.flush(zlib.Z_FINISH)
+
+
+def join_pieces(pieces: deque[bytes]) -> bytes:
+    """Return the arrays as one, for plugins that read bodies."""
+    return b"".join(_one_array(deque(pieces), pretty=False))
