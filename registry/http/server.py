@@ -218,6 +218,7 @@ def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
         ws="none",
         lifespan="off",
         log_config=None,
+        proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
         backlog=BACKLOG,
     )
     config.load()

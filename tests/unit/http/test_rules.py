@@ -234,6 +234,14 @@ async def test_writers_may_be_restricted_to_networks(serve: Any, network: str, s
         assert (await session.get("/v1/status/leader")).status_code == 200
 
 
+async def test_a_writer_cannot_claim_another_address(serve: Any) -> None:
+    http_config = HttpConfig(allow_write_http_from=("10.0.0.0/8",))
+    server = await serve(config=AgentConfig(http_config=http_config))
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+        answer = await session.delete("/v1/kv/a", headers={"X-Forwarded-For": "10.0.0.1"})
+    assert answer.status_code == 403
+
+
 async def test_a_body_over_its_limit_is_413_with_both_sizes(client: httpx.AsyncClient) -> None:
     answer = await client.put("/v1/kv/a", content=b"x" * (512 * 1024 + 1))
     assert answer.status_code == 413
