@@ -263,9 +263,11 @@ class ApiProtocol(asyncio.Protocol):
         if self._receiving is not None:
             return  # a trailer must not become a header (RFC 9110, section 6.5.1)
         name, value = name.lower(), value.rstrip(b" \t")
-        self._headers.append((name, value))
-        if name == b"expect" and value.lower() == b"100-continue":
+        if name == b"content-length":
+            value = value.lstrip(b"0") or b"0"  # `int` rejects thousands of digits
+        elif name == b"expect" and value.lower() == b"100-continue":
             self._expects_continue = True
+        self._headers.append((name, value))
 
     def on_headers_complete(self) -> None:
         if len(self._headers) > HEADERS_MAX:

@@ -17,7 +17,7 @@ from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.listening import HttpAddress, configured_listeners, early_sockets
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import HEADER_BYTES_MAX, ConnectionLimit, Deadlines
+from registry.http.protocol import HEADER_BYTES_MAX, PIPELINED_MAX, ConnectionLimit, Deadlines
 from registry.http.routing import Router
 from registry.http.server import HttpServer
 from registry.testing import storage
@@ -129,6 +129,56 @@ async def test_malformed_requests_get_400_and_are_disconnected(
         assert await wire.ended()
     async with connect(server.port) as wire:
         assert (await wire.request(GET)).status == 404
+
+
+@pytest.mark.parametrize("bad", [b"NONSENSE", PUT + b"Transfer-Encoding: chunked\r\n\r\nzz"])
+async def test_requests_before_a_malformed_one_are_answered(server: HttpServer, bad: bytes) -> None:
+    async with connect(server.port) as wire:
+        await wire.send(GET + PUT + b"\r\n" + bad)
+        assert [(await wire.response()).status for _ in range(3)] == [404, 200, 400]
+        assert await wire.ended()
+
+
+async def test_a_length_may_have_leading_zeros(server: HttpServer) -> None:
+    async with connect(server.port) as wire:
+        await wire.request(PUT + b"Content-Length: %b1\r\n\r\na" % (b"0" * 5000))
+        assert (await wire.request(GET)).body == b"a"
+
+
+async def test_trailers_are_no_headers_and_have_a_limit(server: HttpServer) -> None:
+    chunked = PUT + b"Transfer-Encoding: chunked\r\n\r\n0\r\n"
+    async with connect(server.port) as wire:
+        assert (await wire.request(chunked + b"Accept-Encoding: gzip\r\n\r\n")).body == b"true"
+        assert (await wire.request(chunked + b"a: " + b"b" * 2 * HEADER_BYTES_MAX)).status == 431
+
+
+async def test_an_early_response_reaches_a_client_that_still_sends(server: HttpServer) -> None:
+    async with connect(server.port) as wire:
+        raw = PUT + b"Content-Length: 8000000" + CLOSE + bytes(8_000_000)
+        assert (await wire.request(raw)).status == 413
+        assert await wire.ended()
+
+
+async def test_reading_stays_paused_while_many_requests_wait(server: HttpServer) -> None:
+    blocking = GET.replace(b"?raw", b"?index=999")
+    async with connect(server.port) as wire:
+        assert (await wire.request(GET + blocking + GET * PIPELINED_MAX)).status == 404
+        [connection] = server.state.connections
+        assert not connection.transport.is_reading()
+
+
+async def test_a_response_that_cannot_be_encoded_is_500(serve: Any) -> None:
+    routes = Routes()
+
+    @routes.get("/v1/kv/")
+    async def broken(request: ApiRequest) -> ApiResponse:
+        return ApiResponse(headers=[("Größe", "1")])
+
+    pipeline = RequestPipeline(make_facade(), Router([routes]))
+    server = await serve(server={"request_pipeline": pipeline})
+    async with connect(server.port) as wire:
+        assert (await wire.request(GET)).status == 500
+        assert await wire.ended()
 
 
 async def test_http_1_0_and_connection_close_end_the_connection(server: HttpServer) -> None:
