@@ -79,6 +79,15 @@ def _causes(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]
             yield error
 
 
+async def is_set_within(event: asyncio.Event, seconds: float | None) -> bool:
+    """Wait for `event`. Returns False if `seconds` pass first; None waits without a limit."""
+    try:
+        async with asyncio.timeout(seconds):
+            return await event.wait()
+    except TimeoutError:
+        return False
+
+
 async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
     """Wait for `work` and return its result, even if the caller is cancelled meanwhile.
 

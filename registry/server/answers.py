@@ -19,6 +19,7 @@ from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PeersAnswer, peers_answer
 from registry.server.rpc import calls
 from registry.state.backup.dump import StateDump
+from registry.state.base import ReadOptions
 from registry.values.gossip_keys import PoolKeys
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ async def autopilot_health(server: Server, call: calls.AutopilotCall) -> Autopil
 
 
 async def open_dump(server: Server, call: calls.DumpCall) -> StateDump:
-    await server.reads.admit()
+    await server.reads.admit(ReadOptions())
     machine = server.machine
     snapshot = machine.snapshot()
     return StateDump(machine.index, server.driver.term, machine.dump(snapshot), snapshot.close)

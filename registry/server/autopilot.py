@@ -20,18 +20,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Protocol
+from dataclasses import dataclass
 
 import msgspec
 
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.raft.membership import ConfigChange, Promote, Remove
+from registry.raft.membership import Promote, Remove, voter_ids
 from registry.raft.messages import Configuration, Peer, VotingRole
+from registry.raft.quorum import majority
+from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import FollowerView
 from registry.server.members import MemberPool, ServerMember, servers_of
 from registry.server.rpc.confirmation import is_responding
 from registry.state.operator import AutopilotSettings
+from registry.tasks import is_set_within
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import MemberStatus
 
@@ -52,21 +56,6 @@ DEFAULT_SETTINGS = AutopilotSettings(
     max_trailing_logs=250,
     server_stabilization_time_ns=10 * SECOND,
 )
-
-
-class LeaderView(Protocol):
-    """The leader's view of consensus; implemented by `registry.raft.shell.driver.RaftDriver`."""
-
-    @property
-    def server_id(self) -> str: ...
-    @property
-    def configuration(self) -> Configuration: ...
-    @property
-    def last_index(self) -> int: ...
-    @property
-    def last_term(self) -> int: ...
-    def followers(self) -> dict[str, FollowerView]: ...
-    async def change_configuration(self, change: ConfigChange) -> None: ...
 
 
 class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
@@ -149,7 +138,7 @@ def failure_tolerance(servers: Iterable[ServerHealth]) -> int:
     """How many more voters may fail before writes stop (R-64)."""
     voters = [server for server in servers if server.voter]
     healthy = sum(server.healthy for server in voters)
-    return max(0, healthy - (len(voters) // 2 + 1))
+    return max(0, healthy - majority(len(voters)))
 
 
 def promotions(outlook: Outlook, since: Mapping[str, HealthChange]) -> dict[str, float]:
@@ -195,7 +184,7 @@ def next_removal(outlook: Outlook) -> Removal | None:
     for removal in unwanted:
         if removal.member_name and removal.server.role is VotingRole.LEARNER:
             return removal
-    voters = sum(server.role is VotingRole.VOTER for server in outlook.configuration.servers)
+    voters = len(voter_ids(outlook.configuration))
     is_risk = voters - len(dead) < outlook.settings.min_quorum or len(dead) > (voters - 1) // 2
     if unwanted and is_risk:
         logger.debug("too many dead servers to remove: dead=%d voters=%d", len(dead), voters)
@@ -219,7 +208,7 @@ def _may_come_back(outlook: Outlook, server: Peer) -> bool:
     It is not late if a new server has taken its address. A server there that is already a voter has
     moved there, and is not a replacement.
     """
-    voters = {each.id for each in outlook.configuration.servers if each.role is VotingRole.VOTER}
+    voters = set(voter_ids(outlook.configuration))
     return server.id in outlook.recent and voters.issuperset(_live_at(outlook, server.address))
 
 
@@ -238,25 +227,18 @@ def _dead(outlook: Outlook, server: Peer) -> Removal | None:
 # Performing the steps
 
 
+@dataclass(eq=False)
 class Autopilot:
     """Runs while this server leads. Each leadership starts with an empty health history."""
 
-    def __init__(
-        self,
-        datacenter: str,
-        consensus: LeaderView,
-        pool: Callable[[], MemberPool],
-        settings: Callable[[], AutopilotSettings],
-        *,
-        monotonic: Callable[[], float],
-        wall_ms: Callable[[], int],
-    ) -> None:
-        self._datacenter = datacenter
-        self._consensus = consensus
-        self._pool = pool
-        self._settings = settings
-        self._monotonic = monotonic
-        self._wall_ms = wall_ms
+    datacenter: str
+    consensus: RaftDriver
+    pool: Callable[[], MemberPool]
+    settings: Callable[[], AutopilotSettings]
+    monotonic: Callable[[], float] = time.monotonic
+    wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
+
+    def __post_init__(self) -> None:
         self._since: dict[str, HealthChange] = {}
         self._wake = asyncio.Event()
 
@@ -270,36 +252,32 @@ class Autopilot:
 
     async def run(self) -> None:
         """Check health and act until cancelled, which happens when leadership ends."""
-        act_at = self._monotonic() + ACT_INTERVAL_S
+        act_at = self.monotonic() + ACT_INTERVAL_S
         while True:
             self.report()
-            now, due = self._monotonic(), promotions(self.outlook(), self._since).values()
+            now, due = self.monotonic(), promotions(self.outlook(), self._since).values()
             if self._wake.is_set() or now >= act_at or any(at <= now for at in due):
                 self._wake.clear()
                 act_at = now + ACT_INTERVAL_S
                 await self.act()
             # Wake up as soon as a promotion is due: the cluster may need the vote soon.
             pause_s = min([HEALTH_INTERVAL_S, *(at - now for at in due if at > now)])
-            try:
-                async with asyncio.timeout(pause_s):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
+            await is_set_within(self._wake, pause_s)
 
     def outlook(self) -> Outlook:
-        consensus = self._consensus
+        consensus = self.consensus
         return Outlook(
-            settings=self._settings(),
+            settings=self.settings(),
             leader_id=consensus.server_id,
             last_index=consensus.last_index,
             last_term=consensus.last_term,
             configuration=consensus.configuration,
             followers=consensus.followers(),
-            members=servers_of(self._pool().members(), self._datacenter),
+            members=servers_of(self.pool().members(), self.datacenter),
             recent=frozenset(
                 server_id
                 for server_id, since in self._since.items()
-                if since.healthy or self._monotonic() - since.at_s < UNSEEN_MAX_S
+                if since.healthy or self.monotonic() - since.at_s < UNSEEN_MAX_S
             ),
         )
 
@@ -312,18 +290,15 @@ class Autopilot:
         return AutopilotReport(is_healthy_all, failure_tolerance(servers), servers)
 
     def _update_health(self, outlook: Outlook) -> None:
-        now = self._monotonic(), self._wall_ms()
-        ids = [server.id for server in outlook.configuration.servers]
-        self._since = {
-            server_id: since for server_id, since in self._since.items() if server_id in ids
-        }
-        for server_id in ids:
-            healthy, known = is_healthy(outlook, server_id), self._since.get(server_id)
-            if known is None or known.healthy != healthy:
-                self._since[server_id] = HealthChange(healthy, *now)
-                if known is not None:
-                    word = "healthy again" if healthy else "unhealthy"
-                    logger.info("server is %s: server=%s", word, server_id)
+        now = self.monotonic(), self.wall_ms()
+        before, self._since = self._since, {}
+        for server in outlook.configuration.servers:
+            healthy = is_healthy(outlook, server.id)
+            known = self._since[server.id] = before.get(server.id) or HealthChange(healthy, *now)
+            if known.healthy != healthy:
+                self._since[server.id] = HealthChange(healthy, *now)
+                word = "healthy again" if healthy else "unhealthy"
+                logger.info("server is %s: server=%s", word, server.id)
 
     def _shown(self, outlook: Outlook, server: Peer) -> ServerHealth:
         member, since = outlook.member(server.id), self._since[server.id]
@@ -350,10 +325,10 @@ class Autopilot:
         The promotion comes first, because it can make a removal safe.
         """
         try:
-            now, due = self._monotonic(), promotions(self.outlook(), self._since)
+            now, due = self.monotonic(), promotions(self.outlook(), self._since)
             if ready := [server_id for server_id, at in due.items() if at <= now]:
-                index = self._consensus.configuration.index
-                await self._consensus.change_configuration(Promote(id=ready[0], based_on=index))
+                index = self.consensus.configuration.index
+                await self.consensus.change_configuration(Promote(id=ready[0], based_on=index))
                 logger.info("promoted a server to voter: server=%s", ready[0])
             removal = next_removal(self.outlook())
             if removal is not None:
@@ -370,7 +345,7 @@ class Autopilot:
         )
         if removal.member_name:
             # All members must learn that it left. That event then removes it from Raft.
-            await self._pool().force_leave(removal.member_name)
+            await self.pool().force_leave(removal.member_name)
             return
-        index = self._consensus.configuration.index
-        await self._consensus.change_configuration(Remove(id=server.id, based_on=index))
+        index = self.consensus.configuration.index
+        await self.consensus.change_configuration(Remove(id=server.id, based_on=index))

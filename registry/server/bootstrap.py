@@ -24,15 +24,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Protocol
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer, VotingRole
-from registry.server.members import MemberPool, ServerMember, servers_of
+from registry.raft.shell.driver import RaftDriver
+from registry.server.members import ServerMember
+from registry.tasks import is_set_within
 from registry.values.members import MemberStatus
 
 logger = logging.getLogger("registry.server.bootstrap")
@@ -72,26 +75,6 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     #: The log index of the configuration in `peers`, and whether it is known to be committed.
     peers_index: int = 0
     peers_settled: bool = False
-
-
-class BlankConsensus(Protocol):
-    """Consensus before it has started; implemented by `registry.raft.shell.driver.RaftDriver`."""
-
-    @property
-    def server_id(self) -> str: ...
-    @property
-    def cluster_id(self) -> str: ...
-    @property
-    def is_blank(self) -> bool: ...
-    @property
-    def is_silent(self) -> bool: ...
-    @property
-    def configuration(self) -> Configuration: ...
-    @property
-    def is_configuration_committed(self) -> bool: ...
-    async def bootstrap(self, configuration: Configuration) -> None: ...
-    async def adopt_cluster(self, cluster_id: str) -> None: ...
-    def campaign(self) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +121,7 @@ def candidates(servers: Sequence[ServerMember]) -> tuple[Peer, ...]:
 
 
 def peers_answer(
-    consensus: BlankConsensus, servers: Sequence[ServerMember], **more: Any
+    consensus: RaftDriver, servers: Sequence[ServerMember], **more: Any
 ) -> PeersAnswer:
     """The answer of this server. `servers` are those of its pool, `more` are further fields."""
     return PeersAnswer(
@@ -225,94 +208,92 @@ def is_former(own_id: str, run_id: str, answers: Collection[PeersAnswer]) -> boo
 # Performing the decision
 
 
-class Attempts:
-    """Retries an action with growing pauses. `retry_now` ends a pause."""
+@dataclass(eq=False, kw_only=True)
+class Inquiry(ABC):
+    """Asks the other servers about their cluster, in rounds with growing pauses."""
 
-    def __init__(self, pauses_s: Sequence[float]) -> None:
-        self._pauses_s = pauses_s
+    consensus: RaftDriver
+    #: Returns the servers of this datacenter in the gossip pool.
+    servers: Callable[[], Sequence[ServerMember]]
+    #: Sends the question `raft.peers` to an address; an exception counts as no answer.
+    ask: Callable[[str], Awaitable[PeersAnswer]]
+    pauses_s: Sequence[float] = PAUSES_S
+
+    def __post_init__(self) -> None:
         self._news = asyncio.Event()
-
-    def retry_now(self) -> None:
-        """Try again at once, because something has changed."""
-        self._news.set()
-
-    async def run(
-        self, attempt: Callable[[], Awaitable[bool]], *, until: Callable[[], bool]
-    ) -> None:
-        """Return when an `attempt` succeeds or `until` returns true."""
-        failed = 0
-        while not until():
-            self._news.clear()
-            if await attempt():
-                return
-            pause_s = self._pauses_s[min(failed, len(self._pauses_s) - 1)]
-            failed += 1
-            try:
-                async with asyncio.timeout(pause_s):
-                    await self._news.wait()
-                failed = 0
-            except TimeoutError:
-                continue
-
-
-class Bootstrap:
-    """Brings a blank server into a cluster. Does nothing on a server that already has data."""
-
-    def __init__(
-        self,
-        *,
-        expect: int,
-        datacenter: str,
-        consensus: BlankConsensus,
-        pool: Callable[[], MemberPool],
-        ask: Callable[[ServerMember], Awaitable[PeersAnswer]],
-        replace_former: Callable[[Collection[PeersAnswer]], Awaitable[None]],
-        pauses_s: Sequence[float] = PAUSES_S,
-    ) -> None:
-        """`ask` sends the question `raft.peers` to a server; an exception counts as no answer.
-
-        `replace_former` makes a cluster remove the earlier server with this id, whose disk was
-        lost. It is called only if ids are configured.
-        """
-        self._expect = expect
-        self._datacenter = datacenter
-        self._consensus = consensus
-        self._pool = pool
-        self._ask = ask
-        self._replace_former = replace_former
-        self._attempts = Attempts(pauses_s)
         self._logged_reason = ""
-        self.run_id = uuid.uuid4().hex
-        #: The `run_id`s of the servers that this server created a cluster with.
-        self.founders: tuple[str, ...] = ()
 
     def members_changed(self) -> None:
         """A member of the gossip pool has changed: ask again at once."""
-        self._attempts.retry_now()
+        self._news.set()
+
+    @abstractmethod
+    async def round(self) -> bool:
+        """Ask all servers once, and act on the answers. Returns False if another round is due."""
+
+    async def _repeat_rounds(self, *, until: Callable[[], bool]) -> None:
+        failed = 0
+        while not until():
+            self._news.clear()
+            if await self.round():
+                return
+            pause_s = self.pauses_s[min(failed, len(self.pauses_s) - 1)]
+            failed = 0 if await is_set_within(self._news, pause_s) else failed + 1
+
+    def _live_others(self) -> list[ServerMember]:
+        own_id = self.consensus.server_id
+        return [s for s in self.servers() if s.status is MemberStatus.ALIVE and s.id != own_id]
+
+    async def _ask_each(self, addresses: Iterable[str]) -> list[PeersAnswer | None]:
+        async with asyncio.TaskGroup() as group:
+            asked = [group.create_task(self._ask_one(address)) for address in addresses]
+        return [task.result() for task in asked]
+
+    async def _ask_one(self, address: str) -> PeersAnswer | None:
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                return await self.ask(address)
+        except (RegistryError, TimeoutError) as problem:
+            logger.debug("no answer about peers: address=%s error=%s", address, problem)
+            return None
+
+
+@dataclass(eq=False, kw_only=True)
+class Bootstrap(Inquiry):
+    """Brings a blank server into a cluster. Does nothing on a server that already has data."""
+
+    expect: int
+    #: Makes a cluster remove the earlier server with this id, whose disk was lost. It is called
+    #: only if ids are configured.
+    replace_former: Callable[[Collection[PeersAnswer]], Awaitable[None]]
+    run_id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    #: The `run_id`s of the servers that this server created a cluster with.
+    founders: tuple[str, ...] = ()
 
     async def run(self) -> None:
         """Return when this server has created or joined a cluster, or a cluster has added it."""
-        if self._expect > 1 and self._expect % 2 == 0:
+        if self.expect > 1 and self.expect % 2 == 0:
             logger.warning(
                 "an even number of servers survives no more failures than one less: expect=%d",
-                self._expect,
+                self.expect,
             )
-        await self._attempts.run(self.round, until=lambda: not self._consensus.is_blank)
+        await self._repeat_rounds(until=lambda: not self.consensus.is_blank)
 
     async def round(self) -> bool:
-        """Ask all servers and act on the answers. Returns whether bootstrap is finished."""
-        answers = await self._ask_all()
+        others = self._live_others()
+        found = zip(others, await self._ask_each(s.rpc_address for s in others), strict=True)
+        answers = {s.id: answer for s, answer in found if answer and answer.server_id == s.id}
         # The questions take time, so read the member list again: only the present state counts.
         # Nothing else runs between here and the first log entry.
-        decision = decide(self._consensus.server_id, self._expect, self._servers(), answers)
+        decision = decide(self.consensus.server_id, self.expect, self.servers(), answers)
         if isinstance(decision, Wait | Conflict):
             self._log_reason(decision)
             return False
         try:
             if isinstance(decision, Join):
-                if self._consensus.is_silent and not await self._is_forgotten(answers):
+                if self.consensus.is_silent and not await self._is_forgotten(answers):
                     return False
-                await self._consensus.adopt_cluster(decision.cluster_id)
+                await self.consensus.adopt_cluster(decision.cluster_id)
                 logger.info("found a cluster to join: cluster=%s", decision.cluster_id or "unnamed")
             else:
                 self.founders = tuple(sorted(answer.run_id for answer in answers.values()))
@@ -325,10 +306,10 @@ class Bootstrap:
 
     async def _is_forgotten(self, answers: Mapping[str, PeersAnswer]) -> bool:
         """Return whether the cluster treats this server as new. If not, make it do so."""
-        if not is_former(self._consensus.server_id, self.run_id, answers.values()):
+        if not is_former(self.consensus.server_id, self.run_id, answers.values()):
             return True
         try:
-            await self._replace_former(answers.values())
+            await self.replace_former(answers.values())
         except (Rejected, Unavailable, TimeoutError) as problem:
             reason = f"its former entry cannot be removed now: {problem or 'no answer'}"
             self._log_reason(Wait(reason))
@@ -336,39 +317,16 @@ class Bootstrap:
         return True
 
     async def _create(self, configuration: Configuration) -> None:
-        await self._consensus.bootstrap(configuration)
+        await self.consensus.bootstrap(configuration)
         ids = [server.id for server in configuration.servers]
         logger.info("created a cluster: servers=[%s]", " ".join(ids))
         # A server campaigns at once, or the cluster would wait for an election timeout. The servers
         # campaign one after the other, so that they do not split the votes, and repeatedly, because
         # servers that are still joining cannot vote yet. Once there is a leader, it has no effect.
-        await asyncio.sleep(ids.index(self._consensus.server_id) * STAGGER_S)
+        await asyncio.sleep(ids.index(self.consensus.server_id) * STAGGER_S)
         for _ in range(CAMPAIGNS):
-            self._consensus.campaign()
+            self.consensus.campaign()
             await asyncio.sleep(len(ids) * STAGGER_S)
-
-    def _servers(self) -> list[ServerMember]:
-        return servers_of(self._pool().members(), self._datacenter)
-
-    async def _ask_all(self) -> dict[str, PeersAnswer]:
-        others = [
-            server
-            for server in self._servers()
-            if server.status is MemberStatus.ALIVE and server.id != self._consensus.server_id
-        ]
-        async with asyncio.TaskGroup() as group:
-            asked = [group.create_task(self._ask_one(server)) for server in others]
-        answers = (task.result() for task in asked)
-        return {answer.server_id: answer for answer in answers if answer is not None}
-
-    async def _ask_one(self, server: ServerMember) -> PeersAnswer | None:
-        try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                answer = await self._ask(server)
-        except (RegistryError, TimeoutError) as problem:
-            logger.debug("no answer about peers: server=%s error=%s", server.name, problem)
-            return None
-        return answer if answer.server_id == server.id else None
 
     def _log_reason(self, decision: Wait | Conflict) -> None:
         if decision.reason != self._logged_reason:

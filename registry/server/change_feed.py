@@ -18,15 +18,15 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import msgspec
 
 from registry.errors import RegistryError
 from registry.hooks import Change, ChangeSink, PlaceLost
+from registry.server.restores import WriteCommand
 from registry.server.standing_tasks import StandingTasks
 from registry.server.validation import shown_origin
-from registry.state.base import Command
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition
 from registry.state.kv import ENTRIES, KvEntry
@@ -52,12 +52,6 @@ RowView = Callable[[Node | Service | Check], Any]
 _decode_entry = msgspec.msgpack.Decoder(KvEntry).decode
 
 
-class FeedServer(Protocol):
-    """The part of the server that the feed needs."""
-
-    async def propose(self, command: Command) -> Any: ...
-
-
 class _Served(NamedTuple):
     """A sink and the journal that it reads. `replace` may change either."""
 
@@ -71,16 +65,15 @@ class ChangeFeed:
     def __init__(
         self,
         machine: StateMachine,
-        proposer: FeedServer,
+        propose: WriteCommand,
         sinks: Sequence[ChangeSink] = (),
         show: RowView = msgspec.to_builtins,
     ) -> None:
         self._machine = machine
-        self._proposer = proposer
-        self._reader = _Changes(show)
-        self._sinks: list[ChangeSink] = []
-        self._for_server = StandingTasks(self._serve_here)
-        self._for_leader = StandingTasks(self._serve_as_leader)
+        self._propose = propose
+        self._show = show
+        self._for_server = StandingTasks(self._serve)
+        self._for_leader = StandingTasks(self._serve)
         self.replace(sinks)
 
     def replace(self, sinks: Sequence[ChangeSink]) -> None:
@@ -89,13 +82,8 @@ class ChangeFeed:
         if not sinks:
             self._machine.stop_recording()
         for tasks, where in ((self._for_server, SERVER), (self._for_leader, LEADER)):
-            tasks.replace(
-                {
-                    sink.name: _Served(sink, self._machine.start_recording())
-                    for sink in sinks
-                    if sink.where == where
-                }
-            )
+            here = [sink for sink in sinks if sink.where == where]
+            tasks.replace({s.name: _Served(s, self._machine.start_recording()) for s in here})
 
     async def run(self) -> None:
         """Deliver to the sinks that run on every server, until cancelled."""
@@ -108,16 +96,24 @@ class ChangeFeed:
         """Deliver to the sinks that run on the leader, until cancelled."""
         await self._for_leader.run()
 
-    async def _serve_here(self, served: _Served) -> None:
-        await self._serve(served, _LocalCursor(served.journal, served.sink.name))
-
-    async def _serve_as_leader(self, served: _Served) -> None:
-        cursor = _SharedCursor(self._machine, self._proposer, served.sink.name)
-        await self._serve(served, cursor)
-
-    async def _serve(self, served: _Served, place: _LocalCursor | _SharedCursor) -> None:
+    async def _serve(self, served: _Served) -> None:
         sink, journal = served
-        cursor = place.load()
+        cursor = saved = self._saved_cursor(sink, journal)
+        saved_at = float("-inf")
+
+        async def save(cursor: Cursor, *, at_once: bool) -> None:
+            nonlocal saved, saved_at
+            now = time.monotonic()
+            if cursor != saved and sink.where == SERVER:
+                journal.set_cursor(sink.name, cursor)  # durable with the next sync of the store
+                saved = cursor
+            elif cursor != saved and (at_once or now - saved_at >= SAVE_INTERVAL_S):
+                # A leader that cannot propose is losing leadership. The next one delivers again.
+                with suppress(RegistryError):
+                    await self._propose(AdvanceSink(name=sink.name, cursor=cursor))
+                    saved, saved_at = cursor, now
+            self._trim()
+
         with journal.waiting() as grown:
             while True:
                 grown.clear()
@@ -126,12 +122,11 @@ class ChangeFeed:
                     continue  # the journal may have restarted meanwhile
                 places = journal.read(cursor, sink.batch_max)
                 if not places:
-                    await place.save(cursor, at_once=True)
-                    self._trim()
+                    await save(cursor, at_once=True)
                     await grown.wait()
                     continue
                 try:
-                    await self._deliver(sink, self._reader.changes(places, sink.kinds))
+                    await self._deliver(sink, list(self._changes(places, sink.kinds)))
                 except PlaceLost:
                     logger.warning(
                         "sending the whole state to a change sink again sink=%s", sink.name
@@ -139,8 +134,7 @@ class ChangeFeed:
                     cursor = await self._send_all(sink)
                     continue
                 cursor = places[-1][0]
-                await place.save(cursor, at_once=False)
-                self._trim()
+                await save(cursor, at_once=False)
 
     async def _deliver(
         self, sink: ChangeSink, changes: list[Change], *, sends_all: bool = False
@@ -169,9 +163,9 @@ class ChangeFeed:
         index = self._machine.index
         snapshot = self._machine.snapshot()
         try:
-            rows = self._reader.everything(snapshot, index, sink.kinds)
-            await self._deliver(sink, [self._reader.reset(index)], sends_all=True)
-            while changes := await asyncio.to_thread(_take, rows, sink.batch_max):
+            rows = self._everything(snapshot, index, sink.kinds)
+            await self._deliver(sink, [_mark("reset", index, 0)], sends_all=True)
+            while changes := await asyncio.to_thread(list, itertools.islice(rows, sink.batch_max)):
                 await self._deliver(sink, changes, sends_all=True)
         finally:
             snapshot.close()
@@ -188,141 +182,74 @@ class ChangeFeed:
         """Record the deletion of each key of a deleted large tree, some keys at a time."""
         while True:
             with self._machine.topics.waiting((ANY_TREE,)) as deleted:
-                while self._note_deleted():  # noqa: ASYNC110 - each call does work
+                while (journal := self._machine.journal) is not None:
+                    if not journal.note_deleted():
+                        break
                     await asyncio.sleep(0)
                 await deleted.event.wait()
-
-    def _note_deleted(self) -> bool:
-        journal = self._machine.journal
-        return journal is not None and journal.note_deleted()
 
     def _trim(self) -> None:
         journal = self._machine.journal
         if journal is None:
             return
-        had = [
-            journal.cursor(sink.name)
-            if sink.where == SERVER
-            else sink_cursor(self._machine.reader, sink.name)
-            for sink in self._sinks
-        ]
+        had = [self._saved_cursor(sink, journal) for sink in self._sinks]
         known = [cursor for cursor in had if cursor is not None]
         if known and len(known) == len(had):
             journal.trim(min(known))
 
+    def _saved_cursor(self, sink: ChangeSink, journal: ChangeJournal) -> Cursor | None:
+        if sink.where == SERVER:
+            return journal.cursor(sink.name)
+        return sink_cursor(self._machine.reader, sink.name)
 
-class _LocalCursor:
-    """The cursor of a sink that runs on every server. Durable with the next sync of the store."""
+    def _changes(self, places: Sequence[RowPosition], kinds: frozenset[str]) -> Iterator[Change]:
+        """Rows of the journal as the changes that plugins receive."""
+        for cursor, row in places:
+            for number, (kind, key, value) in enumerate(_described(row, self._show)):
+                if kind in kinds:
+                    yield Change(
+                        index=cursor.index,
+                        # Two numbers per row: the check of a node also yields a member change.
+                        sequence=cursor.sequence * 2 + number,
+                        time_ms=row.time_ms,
+                        kind=kind,
+                        key=key,
+                        value=value,
+                        origin=shown_origin(row.origin),
+                    )
 
-    def __init__(self, journal: ChangeJournal, name: str) -> None:
-        self._journal, self._name = journal, name
-        self._saved = self.load()
-
-    def load(self) -> Cursor | None:
-        return self._journal.cursor(self._name)
-
-    async def save(self, cursor: Cursor, *, at_once: bool) -> None:
-        if cursor != self._saved:
-            self._journal.set_cursor(self._name, cursor)
-            self._saved = cursor
-
-
-class _SharedCursor:
-    """The cursor of a sink that runs on the leader, in the replicated state."""
-
-    def __init__(self, machine: StateMachine, proposer: FeedServer, name: str) -> None:
-        self._machine, self._proposer, self._name = machine, proposer, name
-        self._saved = self.load()
-        self._saved_at = float("-inf")
-
-    def load(self) -> Cursor | None:
-        return sink_cursor(self._machine.reader, self._name)
-
-    async def save(self, cursor: Cursor, *, at_once: bool) -> None:
-        now = time.monotonic()
-        if cursor == self._saved or not (at_once or now - self._saved_at >= SAVE_INTERVAL_S):
-            return
-        # A leader that cannot propose is losing leadership. The next one delivers these again.
-        with suppress(RegistryError):
-            await self._proposer.propose(AdvanceSink(name=self._name, cursor=cursor))
-            self._saved, self._saved_at = cursor, now
-
-
-class _Changes:
-    """Converts rows of the journal, or of the state itself, to the changes that plugins receive."""
-
-    def __init__(self, show: RowView) -> None:
-        self._show = show
-
-    def changes(self, places: Sequence[RowPosition], kinds: frozenset[str]) -> list[Change]:
-        return [
-            change
-            for cursor, row in places
-            for change in self._of_row(cursor, row)
-            if change.kind in kinds
-        ]
-
-    def reset(self, index: int) -> Change:
-        return _mark("reset", index, 0)
-
-    def everything(self, reader: Reader, index: int, kinds: frozenset[str]) -> Iterator[Change]:
+    def _everything(self, reader: Reader, index: int, kinds: frozenset[str]) -> Iterator[Change]:
         """The whole state as changes at one index, followed by a "complete" change."""
         now_ms = time.time_ns() // 1_000_000
         sequence = 0
         for prefix in FOLLOWED:
             for key, raw in reader.scan(prefix, prefix_stop(prefix)):
                 sequence += 1
-                for change in self._of_row(Cursor(index, sequence), ChangedRow(now_ms, key, raw)):
-                    if change.kind in kinds:
-                        yield change
+                place = Cursor(index, sequence), ChangedRow(now_ms, key, raw)
+                yield from self._changes([place], kinds)
         if "complete" in kinds:
             yield _mark("complete", index, 2 * sequence + 2)
 
-    def _of_row(self, cursor: Cursor, row: ChangedRow) -> Iterator[Change]:
-        key, stored = row.key, row.value if row.value is not None else row.before
-        assert stored is not None
-        if key.startswith(ENTRIES):
-            name = key[len(ENTRIES) :].decode("utf-8", "surrogateescape")
-            yield self._change(cursor, row, "kv", name, _kv_value(row.value))
-        elif key.startswith(NODES.prefix):
-            node = NODES.decode(stored)
-            yield self._change(cursor, row, "node", node.node, self._shown(row, node))
-        elif key.startswith(SERVICES.prefix):
-            service = SERVICES.decode(stored)
-            name = f"{service.node}/{service.id}"
-            yield self._change(cursor, row, "service", name, self._shown(row, service))
-        else:
-            check = CHECKS.decode(stored)
-            name = f"{check.node}/{check.check_id}"
-            yield self._change(cursor, row, "check", name, self._shown(row, check))
-            if check.check_id == SERF_CHECK_ID:
-                status = "alive" if check.status == "passing" else "failed"
-                value = None if row.value is None else {"Status": status}
-                yield self._change(cursor, row, "member", check.node, value, after=True)
 
-    def _shown(self, row: ChangedRow, record: Node | Service | Check) -> Any:
-        return None if row.value is None else self._show(record)
-
-    def _change(
-        self,
-        cursor: Cursor,
-        row: ChangedRow,
-        kind: str,
-        key: str,
-        value: Any,
-        *,
-        after: bool = False,
-    ) -> Change:
-        return Change(
-            index=cursor.index,
-            # Two numbers per row: the check of a node also yields a member change.
-            sequence=cursor.sequence * 2 + after,
-            time_ms=row.time_ms,
-            kind=kind,
-            key=key,
-            value=value,
-            origin=shown_origin(row.origin),
-        )
+def _described(row: ChangedRow, show: RowView) -> Iterator[tuple[str, str, Any]]:
+    """Kind, key and value of each change that a row stands for. A deletion has no value."""
+    key, is_deleted = row.key, row.value is None
+    stored = row.before if is_deleted else row.value
+    assert stored is not None
+    if key.startswith(ENTRIES):
+        yield "kv", key[len(ENTRIES) :].decode("utf-8", "surrogateescape"), _kv_value(row.value)
+    elif key.startswith(NODES.prefix):
+        node = NODES.decode(stored)
+        yield "node", node.node, None if is_deleted else show(node)
+    elif key.startswith(SERVICES.prefix):
+        service = SERVICES.decode(stored)
+        yield "service", f"{service.node}/{service.id}", None if is_deleted else show(service)
+    else:
+        check = CHECKS.decode(stored)
+        yield "check", f"{check.node}/{check.check_id}", None if is_deleted else show(check)
+        if check.check_id == SERF_CHECK_ID:
+            status = "alive" if check.status == "passing" else "failed"
+            yield "member", check.node, None if is_deleted else {"Status": status}
 
 
 def _mark(kind: str, index: int, sequence: int) -> Change:
@@ -342,7 +269,3 @@ def _kv_value(raw: bytes | None) -> dict[str, Any] | None:
         "CreateIndex": entry.create_index,
         "ModifyIndex": entry.modify_index,
     }
-
-
-def _take(changes: Iterator[Change], limit: int) -> list[Change]:
-    return list(itertools.islice(changes, limit))

@@ -16,6 +16,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from statistics import median
 from typing import Any, Protocol, TypeVar
 
@@ -25,13 +26,7 @@ from registry.errors import ConnectionLost, NoPath, OutcomeUnknown, Unavailable,
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.server.members import ServerMember, server_of
-from registry.server.rpc.calls import (
-    Call,
-    CommandCall,
-    DatacenterServers,
-    QueryCall,
-    RelayCall,
-)
+from registry.server.rpc.calls import Call, CommandCall, DatacenterServers, QueryCall, RelayCall
 from registry.server.rpc.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
@@ -58,36 +53,20 @@ class WanPool(Protocol):
         ...
 
 
-class NoWanPool:
-    """The pool of a server that knows no other datacenter."""
-
-    def members(self) -> Sequence[Member]:
-        return ()
-
-    def coordinate(self, name: str) -> Coordinate | None:
-        return None
-
-
+@dataclass(eq=False)
 class DatacenterClients:
     """Forwards calls to other datacenters. `run` owns the connections."""
 
-    def __init__(
-        self,
-        own: str,
-        node: str,
-        *,
-        hold_timeout_s: float,
-        rng: random.Random | None = None,
-        count: Callable[[str], None] = lambda name: None,
-    ) -> None:
-        """`hold_timeout_s` is how long servers hold requests while they have no leader. `count` is
-        called with the name of a counter to increment."""
-        self._count = count
-        self._own = own
-        self._node = f"{node}.{own}"
-        self._hold_timeout_s = hold_timeout_s
-        self._random = rng or random.Random()
-        self._pool: WanPool = NoWanPool()
+    own: str  # the name of this datacenter
+    node: str
+    #: How long servers hold requests while they have no leader.
+    hold_timeout_s: float
+    #: Called with the name of a counter to increment.
+    increment: Callable[[str], None] = lambda name: None
+
+    def __post_init__(self) -> None:
+        self._member_name = f"{self.node}.{self.own}"
+        self._pool: WanPool | None = None
         self._paths: dict[str, _Path] = {}
         self._tasks: asyncio.TaskGroup | None = None
 
@@ -112,19 +91,20 @@ class DatacenterClients:
     @property
     def count(self) -> int:
         """The number of known datacenters, including this one."""
-        return len({self._own, *(server.datacenter for server in self._servers())})
+        return len({self.own, *(server.datacenter for server in self._servers())})
 
     async def known(self) -> list[DatacenterServers]:
         """All datacenters with this one first, then the nearest first. Empty without a WAN pool."""
-        found: dict[str, list[ServerMember]] = {}
+        if self._pool is None:
+            return []
+        found: dict[str, list[NodeCoordinate]] = {}
         for server in self._servers():
-            found.setdefault(server.datacenter, []).append(server)
-        shown = [
-            DatacenterServers(name, tuple(self._placed(server) for server in servers))
-            for name, servers in sorted(found.items())
-        ]
-        here = self._pool.coordinate(self._node)
-        return nearest_first(shown, self._own, here or Coordinate())
+            node = server.name.removesuffix(f".{server.datacenter}")
+            coord = self._pool.coordinate(server.name) or Coordinate()
+            found.setdefault(server.datacenter, []).append(NodeCoordinate(node=node, coord=coord))
+        shown = [DatacenterServers(name, tuple(nodes)) for name, nodes in sorted(found.items())]
+        here = self._pool.coordinate(self._member_name)
+        return nearest_first(shown, self.own, here or Coordinate())
 
     async def relay(self, call: RelayCall) -> bytes:
         """Forward a call to a server of another datacenter and return its answer.
@@ -136,10 +116,10 @@ class DatacenterClients:
         servers = self._servers_of(call.datacenter)
         if not servers or call.relayed == RelayCall.method:
             raise NoPath
-        self._count("rpc.cross-dc")
+        self.increment("rpc.cross-dc")
         path = self._path(call.datacenter)
         path.servers.update([server.rpc_address for server in servers])
-        limit_s = call.takes_s + self._hold_timeout_s + _WAY_S
+        limit_s = call.takes_s + self.hold_timeout_s + _WAY_S
         reasons = []
         for _ in servers:
             address = path.servers.current
@@ -158,25 +138,21 @@ class DatacenterClients:
         raise Unavailable("; ".join(reasons))
 
     def _servers(self) -> list[ServerMember]:
-        found = (server_of(member) for member in self._pool.members())
+        found = () if self._pool is None else map(server_of, self._pool.members())
         return [server for server in found if server is not None and not server.status.is_gone]
 
     def _servers_of(self, datacenter: str) -> list[ServerMember]:
         """The live servers of a datacenter, or all if none is alive: gossip may be wrong."""
         found = [server for server in self._servers() if server.datacenter == datacenter]
         alive = [server for server in found if server.status is MemberStatus.ALIVE]
-        return [] if datacenter == self._own else alive or found
-
-    def _placed(self, server: ServerMember) -> NodeCoordinate:
-        node = server.name.removesuffix(f".{server.datacenter}")
-        return NodeCoordinate(node=node, coord=self._pool.coordinate(server.name) or Coordinate())
+        return [] if datacenter == self.own else alive or found
 
     def _path(self, datacenter: str) -> _Path:
         if datacenter not in self._paths:
             # The greeting names the expected datacenter, so a server of another one that now has
             # this address is detected. It has no server id, because this server is not a Raft peer
             # of that cluster.
-            path = _Path(Pool(Hello(datacenter, self._node)), ServerList(self._random))
+            path = _Path(Pool(Hello(datacenter, self._member_name)), ServerList(random.Random()))
             self._paths[datacenter] = path
             if self._tasks is not None:
                 self._tasks.create_task(path.connections.run(), name=f"rpc-pool-{datacenter}")

@@ -15,8 +15,10 @@ import asyncio
 import heapq
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from registry.errors import RegistryError
+from registry.tasks import is_set_within
 
 logger = logging.getLogger("registry.server.expiry")
 
@@ -35,18 +37,15 @@ GROUP_LOCKS_MAX = 256
 RETRY_SECONDS = 1.0
 
 
+@dataclass(eq=False)
 class SessionTimers:
     """The deadlines of all sessions with a TTL, on the loop's monotonic clock."""
 
-    def __init__(
-        self,
-        destroy: Callable[[str], Awaitable[None]],
-        clock: Callable[[], float],
-        count_locks: Callable[[str], int] = lambda session_id: 0,
-    ) -> None:
-        self._destroy = destroy
-        self._clock = clock
-        self._count_locks = count_locks
+    destroy: Callable[[str], Awaitable[object]]
+    clock: Callable[[], float]
+    count_locks: Callable[[str], int]
+
+    def __post_init__(self) -> None:
         self._deadlines: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
         self._changed = asyncio.Event()
@@ -68,7 +67,7 @@ class SessionTimers:
 
     def end_after(self, session_id: str, seconds: float) -> None:
         """End the session after this time, unless it is renewed."""
-        deadline = self._clock() + seconds
+        deadline = self.clock() + seconds
         self._deadlines[session_id] = deadline
         heapq.heappush(self._heap, (deadline, session_id))
         self._changed.set()
@@ -83,18 +82,12 @@ class SessionTimers:
             self._changed.clear()
             while due := self._take_due():
                 await self._expire(due)
-            try:
-                async with asyncio.timeout(self._until_next()):
-                    await self._changed.wait()
-            except TimeoutError:
-                continue
-
-    def _until_next(self) -> float | None:
-        return max(0.0, self._heap[0][0] - self._clock()) if self._heap else None
+            pause_s = self._heap[0][0] - self.clock() if self._heap else None
+            await is_set_within(self._changed, pause_s)
 
     def _take_due(self) -> list[str]:
         """The next group of sessions to end. The others stay in the heap and may be renewed."""
-        now = self._clock()
+        now = self.clock()
         due: list[str] = []
         locks = 0
         while self._heap and self._heap[0][0] <= now:
@@ -104,7 +97,7 @@ class SessionTimers:
             if self._deadlines.get(session_id) == deadline:
                 del self._deadlines[session_id]
                 due.append(session_id)
-                locks += self._count_locks(session_id)
+                locks += self.count_locks(session_id)
         return due
 
     async def _expire(self, session_ids: list[str]) -> None:
@@ -116,7 +109,7 @@ class SessionTimers:
 
     async def _end(self, session_id: str) -> RegistryError | None:
         try:
-            await self._destroy(session_id)
+            await self.destroy(session_id)
         except RegistryError as problem:
             # This server is losing leadership, or the queue is full. The session is ended by the
             # next leader's timer, or by the next try here.

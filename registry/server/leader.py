@@ -10,16 +10,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
 from registry.raft.ready import RaftRole, RoleChange
-from registry.server.autopilot import DEFAULT_SETTINGS, Autopilot, LeaderView
+from registry.server.autopilot import Autopilot
 from registry.server.expiry import SessionTimers
-from registry.server.members import LonePool, MemberPool
-from registry.server.reconcile import LocalServerFacts, Proposer, Reconciler
+from registry.server.reconcile import Reconciler
+from registry.server.restores import drop_abandoned
 from registry.server.rpc.confirmation import Confirmation
 from registry.state.base import FEATURE_LEVEL, Command, Refused
 from registry.state.kv import (
@@ -32,7 +31,6 @@ from registry.state.kv import (
     next_reap_ms,
 )
 from registry.state.level import RaiseLevel, has_level
-from registry.state.machine import StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot
 from registry.state.sessions import (
     SessionCreate,
@@ -42,10 +40,12 @@ from registry.state.sessions import (
     find_session,
 )
 from registry.state.topics import ALL
-from registry.tasks import task_group
+from registry.tasks import is_set_within, task_group
 from registry.values.durations import SECOND
-from registry.values.members import Member
 from registry.values.session import Session
+
+if TYPE_CHECKING:
+    from registry.server.server import Server
 
 logger = logging.getLogger("registry.server.leader")
 
@@ -63,67 +63,30 @@ SESSION_COMMANDS: Final = (SessionCreate, SessionRenew, SessionDestroy)
 class LeaderDuties:
     """Runs the leader's work while this server leads. The Raft driver calls `role_changed`."""
 
-    def __init__(
-        self,
-        facts: LocalServerFacts,
-        machine: StateMachine,
-        proposer: Proposer,
-        consensus: LeaderView,
-        *,
-        autopilot: AutopilotSettings = DEFAULT_SETTINGS,
-        more: Sequence[Callable[[], Coroutine[Any, Any, None]]] = (),
-        confirmation: Confirmation | None = None,
-    ) -> None:
-        """`autopilot` is used until an operator sets other values.
-
-        `more` are further tasks that run while this server leads. Without `confirmation`, every
-        gossip claim about servers is accepted. Until `attach` is called, the gossip pool contains
-        only this server.
-        """
+    def __init__(self, server: Server) -> None:
+        facts, machine, driver = server.settings.facts, server.machine, server.driver
+        self._server = server
         self._machine = machine
-        self._more = more if confirmation is None else (*more, confirmation.run)
-        self._autopilot_default = autopilot
-        self._proposer = proposer
-        self._pool: MemberPool = LonePool(facts.as_member())
         self.autopilot = Autopilot(
-            facts.datacenter,
-            consensus,
-            lambda: self._pool,
-            self._autopilot_settings,
-            monotonic=time.monotonic,
-            wall_ms=lambda: time.time_ns() // 1_000_000,
+            facts.datacenter, driver, lambda: server.pool, self._autopilot_settings
         )
         self.reconciler = Reconciler(
-            facts,
-            machine,
-            proposer,
-            consensus,
-            lambda: self._pool,
-            on_server_added=self.autopilot.act_soon,
-            objection=(lambda change: "") if confirmation is None else confirmation.objection,
+            facts, machine, server.propose, driver, lambda: server.pool, self.autopilot.act_soon
         )
-        if confirmation is not None:
-            confirmation.on_found = self.reconciler.request_pass
+        #: None without a network: every gossip claim about servers is accepted then.
+        self._confirmation: Confirmation | None = None
+        if (network := server.network) is not None:
+            connected_address = network.addresses.connected_address
+            self._confirmation = Confirmation(network.hello, driver, connected_address)
+            self._confirmation.on_found = self.reconciler.request_pass
+            self.reconciler.objection = self._confirmation.objection
         self._leading = asyncio.Event()
         self._ended = asyncio.Event()  # set when this leadership ends; each has its own
         self.timers = SessionTimers(
-            self._end_session,
+            lambda session_id: server.propose(SessionDestroy(id=session_id, reason="ttl")),
             time.monotonic,
             lambda session_id: len(held_keys(machine.reader, session_id, RELEASED_MAX)),
         )
-
-    @property
-    def pool(self) -> MemberPool:
-        return self._pool
-
-    def attach(self, pool: MemberPool) -> None:
-        """Follow the members of `pool` from now on."""
-        self._pool = pool
-        self.reconciler.request_pass()
-
-    def member_changed(self, member: Member) -> None:
-        """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
-        self.reconciler.member_changed(member)
 
     def role_changed(self, change: RoleChange) -> None:
         """Start or end the leader's work. Called before anything else learns of the role change."""
@@ -167,17 +130,15 @@ class LeaderDuties:
                 if ended.is_set():
                     continue  # it failed because leadership was lost
                 logger.warning("leader work failed, starting it again: error=%s", problem)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_SECONDS):
-                        await ended.wait()
+                await is_set_within(ended, RETRY_SECONDS)
 
     def _autopilot_settings(self) -> AutopilotSettings:
         _, record = GetAutopilot().run(self._machine.reader)
-        return self._autopilot_default if record is None else record.settings
+        return self._server.settings.autopilot if record is None else record.settings
 
     async def _lead(self) -> None:
         self.autopilot.begin()
-        await self._proposer.barrier()
+        await self._server.driver.barrier()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_timers())
             group.create_task(self.timers.run())
@@ -185,8 +146,10 @@ class LeaderDuties:
             group.create_task(self._release())
             group.create_task(self.reconciler.run())
             group.create_task(self.autopilot.run())
-            for work in self._more:
-                group.create_task(work())
+            group.create_task(self._server.feed.lead())
+            group.create_task(drop_abandoned(self._machine, self._server.propose))
+            if self._confirmation is not None:
+                group.create_task(self._confirmation.run())
 
     async def _keep_timers(self) -> None:
         """Start the timers of all sessions, now and after each restore of the state."""
@@ -197,9 +160,6 @@ class LeaderDuties:
                 await restored.event.wait()
             self.reconciler.request_pass()
 
-    async def _end_session(self, session_id: str) -> None:
-        await self._proposer.propose(SessionDestroy(id=session_id, reason="ttl"))
-
     async def _release(self) -> None:
         """Release the locks of ended sessions in small steps. Sleeps while there are none."""
         while True:
@@ -208,7 +168,7 @@ class LeaderDuties:
                     await due.event.wait()
                     continue
             try:
-                if not isinstance(await self._proposer.propose(KvRelease()), Refused):
+                if not isinstance(await self._server.propose(KvRelease()), Refused):
                     continue
             except (NotLeader, StorageError):
                 raise
@@ -220,7 +180,7 @@ class LeaderDuties:
         """Raise the feature level of the cluster if all servers support it."""
         if not has_level(self._machine.reader, FEATURE_LEVEL):
             with suppress(ServerTooOld):
-                await self._proposer.propose(RaiseLevel(to=FEATURE_LEVEL))
+                await self._server.propose(RaiseLevel(to=FEATURE_LEVEL))
 
     async def _reap(self) -> None:
         """Delete tombstones and lock delays when they expire. Sleeps while there are none."""
@@ -230,6 +190,6 @@ class LeaderDuties:
             now_ms = time.time_ns() // 1_000_000
             is_due = due_ms is not None and due_ms <= now_ms
             # After a failed reap, wait: it would fail again at once.
-            if is_due and not isinstance(await self._proposer.propose(KvReap()), Refused):
+            if is_due and not isinstance(await self._server.propose(KvReap()), Refused):
                 continue
             await asyncio.sleep(REAP_INTERVAL_SECONDS)

@@ -18,35 +18,18 @@ never silent.
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Protocol
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
 
 import msgspec
 
-from registry.errors import RegistryError, StorageError, Unavailable
+from registry.errors import StorageError, Unavailable
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, LogPosition
-from registry.server.bootstrap import ANSWER_TIMEOUT_S, PAUSES_S, Attempts, PeersAnswer
-from registry.server.members import ServerMember
-from registry.values.members import MemberStatus
+from registry.server.bootstrap import Inquiry, PeersAnswer
 
 logger = logging.getLogger("registry.server.readmission")
-
-
-class SilentConsensus(Protocol):
-    """The part of consensus that this module needs; see `registry.raft.shell.driver.RaftDriver`."""
-
-    @property
-    def server_id(self) -> str: ...
-    @property
-    def is_blank(self) -> bool: ...
-    @property
-    def is_silent(self) -> bool: ...
-    @property
-    def configuration(self) -> Configuration: ...
-    async def take_part(self, term: int, position: LogPosition) -> None: ...
 
 
 class Promised(msgspec.Struct, frozen=True):
@@ -92,50 +75,26 @@ def promised(own_id: str, own: Configuration, answers: Mapping[str, PeersAnswer]
     return Promised(term, max((usable[each].position for each in voters), default=LogPosition()))
 
 
-class Readmission:
+@dataclass(eq=False, kw_only=True)
+class Readmission(Inquiry):
     """Ends the silence of one server. Does nothing on servers that are not silent."""
 
-    def __init__(
-        self,
-        *,
-        address: str,
-        consensus: SilentConsensus,
-        servers: Callable[[], Iterable[ServerMember]],
-        ask: Callable[[str], Awaitable[PeersAnswer]],
-        remove: Callable[[str], Awaitable[None]],
-        pauses_s: Sequence[float] = PAUSES_S,
-    ) -> None:
-        """`address` is where this server listens. `servers` returns the servers in its gossip pool.
-
-        `ask` sends the question `raft.peers` to the server at an address. `remove` makes that
-        server remove this server's id from the Raft configuration.
-        """
-        self._address = address
-        self._consensus = consensus
-        self._servers = servers
-        self._ask = ask
-        self._remove = remove
-        self._attempts = Attempts(pauses_s)
-        self._logged_reason = ""
-
-    def members_changed(self) -> None:
-        """A member of the gossip pool has changed: ask again at once."""
-        self._attempts.retry_now()
+    #: Where this server listens.
+    address: str
+    #: Makes the server at an address remove this server's id from the Raft configuration.
+    remove: Callable[[str], Awaitable[None]]
 
     async def run(self) -> None:
         """Return when this server takes part in consensus; at once if it was never silent.
 
         Raises `StorageError` if this is a copy and its original is running.
         """
-        consensus = self._consensus
+        consensus = self.consensus
         # `Bootstrap` handles a blank server, with the help of `replace_former`.
-        await self._attempts.run(
-            self.round, until=lambda: consensus.is_blank or not consensus.is_silent
-        )
+        await self._repeat_rounds(until=lambda: consensus.is_blank or not consensus.is_silent)
 
     async def round(self) -> bool:
-        """Ask all servers once. Returns whether this server takes part now."""
-        consensus = self._consensus
+        consensus = self.consensus
         answers = await self._ask_all()
         await self.validate_only_instance(answers.values())
         found = promised(consensus.server_id, consensus.configuration, answers)
@@ -160,20 +119,20 @@ class Readmission:
         now.
         """
         await self.validate_only_instance(answers)
-        own_id = self._consensus.server_id
+        own_id = self.consensus.server_id
         logger.warning(
             "the cluster lists this server, but its disk is blank: it has its former entry removed "
             "and joins as a new server: id=%s",
             own_id,
         )
         members = {answer.server_id for answer in answers if answer.peers}
-        await self._remove(next(s.rpc_address for s in self._servers() if s.id in members))
+        await self.remove(next(s.rpc_address for s in self.servers() if s.id in members))
 
     async def validate_only_instance(self, answers: Iterable[PeersAnswer]) -> None:
         """Raise `StorageError` if another process runs with this server's id."""
-        own_id = self._consensus.server_id
+        own_id = self.consensus.server_id
         known = (server for answer in answers for server in answer.candidates)
-        elsewhere = {s.address for s in known if s.id == own_id and s.address != self._address}
+        elsewhere = {s.address for s in known if s.id == own_id and s.address != self.address}
         for address in sorted(elsewhere):
             # Gossip is slow to notice that a server has moved, so only an answer from there counts.
             twin = await self._ask_one(address)
@@ -186,25 +145,11 @@ class Readmission:
 
     async def _ask_all(self) -> dict[str, PeersAnswer]:
         """Ask at the addresses in the Raft configuration and at those in gossip."""
-        own_id = self._consensus.server_id
-        addresses = {s.address for s in self._consensus.configuration.servers if s.id != own_id}
-        addresses |= {
-            server.rpc_address
-            for server in self._servers()
-            if server.status is MemberStatus.ALIVE and server.id != own_id
-        }
-        async with asyncio.TaskGroup() as group:
-            asked = [group.create_task(self._ask_one(each)) for each in sorted(addresses)]
-        answers = (task.result() for task in asked)
+        own_id = self.consensus.server_id
+        addresses = {s.address for s in self.consensus.configuration.servers if s.id != own_id}
+        addresses |= {server.rpc_address for server in self._live_others()}
+        answers = await self._ask_each(sorted(addresses))
         return {answer.server_id: answer for answer in answers if answer is not None}
-
-    async def _ask_one(self, address: str) -> PeersAnswer | None:
-        try:
-            async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                return await self._ask(address)
-        except (RegistryError, TimeoutError) as problem:
-            logger.debug("no answer about peers: address=%s error=%s", address, problem)
-            return None
 
     def _log_reason(self, reason: str) -> None:
         if reason != self._logged_reason:

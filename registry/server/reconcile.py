@@ -26,18 +26,12 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
 
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE
-from registry.raft.membership import (
-    AddLearner,
-    ChangeAddress,
-    ConfigChange,
-    Remove,
-    find_server,
-)
+from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
+from registry.raft.shell.driver import RaftDriver
 from registry.server.members import (
     MemberPool,
     ServerMember,
@@ -47,12 +41,14 @@ from registry.server.members import (
     servers_of,
 )
 from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.restores import WriteCommand
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
 from registry.state.machine import StateMachine
 from registry.storage.store import Reader
+from registry.tasks import is_set_within
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 from registry.values.members import Member, MemberStatus
 
@@ -107,23 +103,6 @@ class LocalServerFacts:
         )
 
 
-class Proposer(Protocol):
-    """Makes Raft proposals. They fail with `NotLeader` once this server does not lead."""
-
-    async def propose(self, command: Command) -> Any: ...
-    async def barrier(self) -> None: ...
-
-
-class Peers(Protocol):
-    """Reads and changes the Raft configuration; see `registry.raft.shell.driver.RaftDriver`."""
-
-    @property
-    def server_id(self) -> str: ...
-    @property
-    def configuration(self) -> Configuration: ...
-    async def change_configuration(self, change: ConfigChange) -> None: ...
-
-
 # Rules
 
 
@@ -138,10 +117,10 @@ def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> 
     if member.status is MemberStatus.ALIVE:
         was_replaced = node is not None and node.node == member.name and _has_other_id(node, member)
         # A name stays reserved for its node until the node's check is critical, so do that first.
-        failed = _failed(member, node, reader) if was_replaced else None
+        failed = _failed(node, reader) if was_replaced else None
         return failed or _alive(member, server, node, reader, facts)
     if member.status is MemberStatus.FAILED:
-        return _failed(member, node, reader)
+        return _failed(node, reader)
     if member.status.is_gone and node is not None and not _is_self(member.name, facts):
         return Deregister(node=node.node)
     return None
@@ -183,17 +162,16 @@ def _alive(
     return None if node is not None and _is_registered(wanted, node, reader) else wanted
 
 
-def _failed(member: Member, node: Node | None, reader: Reader) -> Register | None:
-    if node is None:
+def _failed(node: Node | None, reader: Reader) -> Register | None:
+    check = _serf_check(CRITICAL, FAILED_OUTPUT)
+    if node is None or _has_check(node, check, reader):
         return None
-    check = get_check(reader, node.node, SERF_CHECK_ID)
-    if check is not None and (check.status, check.output) == (CRITICAL, FAILED_OUTPUT):
-        return None
-    return Register(
-        node=node.node,
-        skip_node_update=True,
-        checks=(_serf_check(CRITICAL, FAILED_OUTPUT),),
-    )
+    return Register(node=node.node, skip_node_update=True, checks=(check,))
+
+
+def _has_check(node: Node, wanted: Check, reader: Reader) -> bool:
+    check = get_check(reader, node.node, wanted.check_id)
+    return check is not None and (check.status, check.output) == (wanted.status, wanted.output)
 
 
 def _serf_check(status: str, output: str) -> Check:
@@ -215,18 +193,14 @@ def _server_service(member: Member, server: ServerMember) -> Service:
 
 def _is_registered(wanted: Register, node: Node, reader: Reader) -> bool:
     """Return whether the catalog already has everything that gossip knows about this member."""
-    check = get_check(reader, node.node, SERF_CHECK_ID)
     if (node.id, node.address) != (wanted.id, wanted.address):
         return False
-    if check is None or (check.status, check.output) != (PASSING, ALIVE_OUTPUT):
+    if not _has_check(node, wanted.checks[0], reader):
         return False
-    if wanted.service is None:
+    if (service := wanted.service) is None:
         return True
-    service = get_service(reader, node.node, SERVER_SERVICE)
-    return service is not None and (service.port, service.meta) == (
-        wanted.service.port,
-        wanted.service.meta,
-    )
+    found = get_service(reader, node.node, SERVER_SERVICE)
+    return found is not None and (found.port, found.meta) == (service.port, service.meta)
 
 
 def raft_change(
@@ -239,18 +213,25 @@ def raft_change(
     server = server_of(member)
     if server is None or server.datacenter != facts.datacenter or server.segment or not server.id:
         return None
+    others = [
+        other
+        for other in servers_of(members, facts.datacenter)
+        if other.name != server.name and not other.status.is_gone
+    ]
+    has_own_id, has_own_name = server.id == facts.node_id, _is_self(server.name, facts)
     if server.status is MemberStatus.ALIVE:
-        return _joining(server, members, configuration, facts)
-    if server.status.is_gone:
-        return _leaving(server, members, configuration, facts)
-    return None
+        # This server always owns its id, even if gossip does not show it as alive yet.
+        return None if has_own_id and not has_own_name else _joining(server, others, configuration)
+    if not server.status.is_gone or find_server(configuration, server.id) is None:
+        return None
+    if has_own_id or has_own_name:
+        return None  # a leader does not remove itself because of gossip (R-65)
+    was_renamed = any(other.id == server.id for other in others)
+    return None if was_renamed else Remove(id=server.id, based_on=configuration.index)
 
 
 def _joining(
-    server: ServerMember,
-    members: Sequence[Member],
-    configuration: Configuration,
-    facts: LocalServerFacts,
+    server: ServerMember, others: Sequence[ServerMember], configuration: Configuration
 ) -> AddLearner | ChangeAddress | None:
     """Add a new server as a learner, or update the address of a server that has moved.
 
@@ -258,15 +239,15 @@ def _joining(
     data. A server that lost its data comes back with a new id, as a new learner (R-10).
     """
     based_on, address = configuration.index, server.rpc_address
-    if _has_rival(server, members, facts):
+    if any(other.id == server.id and other.status is MemberStatus.ALIVE for other in others):
         return None  # one of them is a copy of the other; the address book logs it
     entry = find_server(configuration, server.id)
     if entry is not None:
-        has_moved = entry.address != address
-        return (
-            ChangeAddress(id=server.id, address=address, based_on=based_on) if has_moved else None
-        )
-    if server.bootstrap and (rival := _other_bootstrap(server, members, facts)):
+        if entry.address == address:
+            return None
+        return ChangeAddress(id=server.id, address=address, based_on=based_on)
+    rival = next((other.name for other in others if other.bootstrap), "")
+    if server.bootstrap and rival:  # R-56
         logger.error(
             "two servers bootstrap on their own; only one may be started with -bootstrap, so this "
             "one is kept out: server=%s other=%s",
@@ -275,49 +256,6 @@ def _joining(
         )
         return None
     return AddLearner(id=server.id, address=address, based_on=based_on)
-
-
-def _has_rival(server: ServerMember, members: Sequence[Member], facts: LocalServerFacts) -> bool:
-    """Return whether another live server has the same id.
-
-    This server always owns its id, even if gossip does not show it as alive yet.
-    """
-    if server.id == facts.node_id and not _is_self(server.name, facts):
-        return True
-    return any(
-        other.id == server.id and other.name != server.name
-        for other in servers_of(members, facts.datacenter)
-        if other.status is MemberStatus.ALIVE
-    )
-
-
-def _other_bootstrap(
-    server: ServerMember, members: Sequence[Member], facts: LocalServerFacts
-) -> str:
-    """The name of another server started with -bootstrap, or "". Only one is allowed (R-56)."""
-    rivals = (
-        other.name
-        for other in servers_of(members, facts.datacenter)
-        if other.bootstrap and other.name != server.name and not other.status.is_gone
-    )
-    return next(rivals, "")
-
-
-def _leaving(
-    server: ServerMember,
-    members: Sequence[Member],
-    configuration: Configuration,
-    facts: LocalServerFacts,
-) -> Remove | None:
-    """Remove a server that has left, but not this one (R-65) and not one that was only renamed."""
-    if server.id == facts.node_id or _is_self(server.name, facts):
-        return None
-    if all(entry.id != server.id for entry in configuration.servers):
-        return None
-    heirs = servers_of(members, facts.datacenter)
-    if any(o.id == server.id and o.name != server.name and not o.status.is_gone for o in heirs):
-        return None
-    return Remove(id=server.id, based_on=configuration.index)
 
 
 def strays(reader: Reader, members: Sequence[Member]) -> list[Node]:
@@ -345,38 +283,25 @@ def stray_member(node: Node, facts: LocalServerFacts) -> Member:
 # Performing the changes
 
 
+@dataclass(eq=False)
 class Reconciler:
     """Keeps the catalog and Raft in step with the gossip pool while this server leads."""
 
-    def __init__(
-        self,
-        facts: LocalServerFacts,
-        machine: StateMachine,
-        proposer: Proposer,
-        peers: Peers,
-        pool: Callable[[], MemberPool],
-        *,
-        on_server_added: Callable[[], None] = lambda: None,
-        objection: Callable[[ConfigChange], str] = lambda change: "",
-        interval_s: float = PASS_INTERVAL_S,
-        retry_s: float = RETRY_S,
-        monotonic: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """`on_server_added` is called after each new learner: dead servers may now go (R-63).
+    facts: LocalServerFacts
+    machine: StateMachine
+    #: Raises `NotLeader` once this server does not lead.
+    propose: WriteCommand
+    consensus: RaftDriver
+    pool: Callable[[], MemberPool]
+    #: Called after each new learner: dead servers may now go (R-63).
+    on_server_added: Callable[[], None] = lambda: None
+    #: Returns why a gossip claim is not accepted; see `registry.server.rpc.confirmation`.
+    objection: Callable[[ConfigChange], str] = lambda change: ""
+    interval_s: float = PASS_INTERVAL_S
+    retry_s: float = RETRY_S
+    monotonic: Callable[[], float] = time.monotonic
 
-        `objection` returns why a gossip claim is not accepted; see
-        `registry.server.rpc.confirmation`.
-        """
-        self._facts = facts
-        self._machine = machine
-        self._proposer = proposer
-        self._peers = peers
-        self._pool = pool
-        self._on_server_added = on_server_added
-        self._objection = objection
-        self._interval_s = interval_s
-        self._retry_s = retry_s
-        self._monotonic = monotonic
+    def __post_init__(self) -> None:
         self._events: dict[str, Member] = {}  # by name: the latest event of each member
         self._is_pass_due = False
         self._wake = asyncio.Event()
@@ -411,7 +336,7 @@ class Reconciler:
         try:
             while True:
                 is_done = await self.pass_over_all()
-                next_pass = loop.time() + (self._interval_s if is_done else self._retry_s)
+                next_pass = loop.time() + (self.interval_s if is_done else self.retry_s)
                 await self._handle_events(next_pass)
         finally:
             self._is_running = False
@@ -424,11 +349,8 @@ class Reconciler:
             while self._events:
                 name = next(iter(self._events))
                 if not await self.handle(self._events.pop(name)):
-                    until = min(until, loop.time() + self._retry_s)
-            try:
-                async with asyncio.timeout_at(until):
-                    await self._wake.wait()
-            except TimeoutError:
+                    until = min(until, loop.time() + self.retry_s)
+            if not await is_set_within(self._wake, until - loop.time()):
                 break
 
     async def pass_over_all(self) -> bool:
@@ -438,8 +360,8 @@ class Reconciler:
         differences.
         """
         self._is_pass_due = False
-        await self._proposer.barrier()
-        members = self._pool().members()
+        await self.consensus.barrier()
+        members = self.pool().members()
         is_done = True
         for position, member in enumerate(members):
             if position % _MEMBERS_AT_ONCE == 0:
@@ -453,15 +375,15 @@ class Reconciler:
         A new leader's pool may not have found the other members yet, and their sessions and locks
         must survive that.
         """
-        members = self._pool().members()
+        members = self.pool().members()
         # In the background, because it reads every node of the catalog.
         unknown = await read_on_snapshot(
-            self._machine.snapshot(), lambda reader: strays(reader, members)
+            self.machine.snapshot(), lambda reader: strays(reader, members)
         )
-        now = self._monotonic()
+        now = self.monotonic()
         self._strays = {node.node: self._strays.get(node.node, now) for node in unknown}
         gone = [node for node in unknown if now - self._strays[node.node] >= STRAY_S]
-        results = [await self.handle(stray_member(node, self._facts)) for node in gone]
+        results = [await self.handle(stray_member(node, self.facts)) for node in gone]
         return all(results)
 
     async def handle(self, member: Member) -> bool:
@@ -470,7 +392,7 @@ class Reconciler:
             if not await self._change_raft(member):
                 return False
             for _ in range(2):  # the first command may only concern a former node of the same name
-                command = catalog_command(member, self._machine.reader, self._facts)
+                command = catalog_command(member, self.machine.reader, self.facts)
                 if command is None or not await self._write(member, command):
                     break
         except (NotLeader, StorageError):
@@ -485,16 +407,18 @@ class Reconciler:
         server = server_of(member)
         if server is None or not self._may_concern_raft(server):
             return True
-        change = raft_change(member, self._pool().members(), self._peers.configuration, self._facts)
+        change = raft_change(
+            member, self.pool().members(), self.consensus.configuration, self.facts
+        )
         if change is None:
             return True
-        if reason := self._objection(change):
+        if reason := self.objection(change):
             logger.debug("ignored a gossip claim: member=%s reason=%s", member.name, reason)
             return isinstance(change, AddLearner)  # tried again when the server answers
-        await self._peers.change_configuration(change)
+        await self.consensus.change_configuration(change)
         logger.info("raft configuration changed: member=%s change=%s", member.name, change)
         if isinstance(change, AddLearner):
-            self._on_server_added()
+            self.on_server_added()
         return True
 
     def _may_concern_raft(self, server: ServerMember) -> bool:
@@ -502,15 +426,15 @@ class Reconciler:
 
         Gossip may list thousands of forged servers.
         """
-        configuration = self._peers.configuration
+        configuration = self.consensus.configuration
         if find_server(configuration, server.id) is not None:
             return True
         change = AddLearner(id=server.id, address=server.rpc_address, based_on=configuration.index)
-        return server.status is MemberStatus.ALIVE and not self._objection(change)
+        return server.status is MemberStatus.ALIVE and not self.objection(change)
 
     async def _write(self, member: Member, command: Command) -> bool:
         """Propose the command. Returns False if it was refused."""
-        result = await self._proposer.propose(command)
+        result = await self.propose(command)
         if isinstance(result, Refused):
             # A second try would be refused too. The next pass checks whether it is still needed.
             logger.error("member refused: member=%s reason=%s", member.name, result.reason)

@@ -11,7 +11,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import IO, Any, Final
 
 import msgspec
@@ -33,6 +32,7 @@ from registry.state.backup.rows import BadRow
 from registry.state.base import Command, Refused
 from registry.state.machine import KEEPERS, StateMachine
 from registry.state.topics import ALL
+from registry.tasks import is_set_within
 
 logger = logging.getLogger("registry.server.restores")
 
@@ -64,45 +64,37 @@ OUTDATED = Refused(
 #: A restore is dropped if its next piece does not arrive within this time.
 ABANDONED_S: Final = 600.0
 
-#: The commands that `RestoreGuard.prepare` must see before they are proposed.
+#: The commands that `prepare_restore` must see before they are proposed.
 RESTORE_COMMANDS: Final = (SwitchState, StageRestore, FinishRestore)
 
 
-class RestoreGuard:
-    """Checks the commands that complete a restore before the leader proposes them."""
+async def prepare_restore(
+    machine: StateMachine, command: SwitchState | StageRestore | FinishRestore
+) -> SwitchState | Refused:
+    """Return the command to propose, or the refusal. Takes seconds for a large state."""
+    if not isinstance(command, SwitchState):
+        return OUTDATED
+    read_all = machine.restores.preparation(command.digest, KEEPERS)
+    if read_all is None:
+        return CONFLICT
+    began = time.monotonic()
+    try:
+        highest_index = await in_background(read_all)
+    except (BadRow, BadDump) as problem:
+        return Refused(f"the snapshot cannot be restored: {problem}", "bad-request")
+    logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
+    return msgspec.structs.replace(command, highest_index=highest_index)
 
-    def __init__(self, machine: StateMachine) -> None:
-        self._machine = machine
 
-    async def prepare(
-        self, command: SwitchState | StageRestore | FinishRestore
-    ) -> SwitchState | Refused:
-        """Return the command to propose, or the refusal. Takes seconds for a large state."""
-        if not isinstance(command, SwitchState):
-            return OUTDATED
-        read_all = self._machine.restores.preparation(command.digest, KEEPERS)
-        if read_all is None:
-            return CONFLICT
-        began = time.monotonic()
-        try:
-            highest_index = await in_background(read_all)
-        except (BadRow, BadDump) as problem:
-            return Refused(f"the snapshot cannot be restored: {problem}", "bad-request")
-        logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
-        return msgspec.structs.replace(command, highest_index=highest_index)
-
-    async def drop_abandoned(self, propose: WriteCommand) -> None:
-        """Drop abandoned restores, until cancelled."""
-        while True:
-            with self._machine.topics.waiting((TOPIC, ALL)) as changed:
-                progress = restore_progress(self._machine.reader)
-                left_s = None
-                if progress is not None:
-                    left_s = progress.at_ms / 1000 + ABANDONED_S - time.time()
-                if progress is not None and left_s is not None and left_s <= 0:
-                    logger.warning("dropped a restore that was not finished")
-                    await propose(DropRestore(digest=progress.digest))
-                    continue
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(left_s):
-                        await changed.event.wait()
+async def drop_abandoned(machine: StateMachine, propose: WriteCommand) -> None:
+    """Drop abandoned restores, until cancelled."""
+    while True:
+        with machine.topics.waiting((TOPIC, ALL)) as changed:
+            progress = restore_progress(machine.reader)
+            if progress is None:
+                await changed.event.wait()
+            elif (left_s := progress.at_ms / 1000 + ABANDONED_S - time.time()) > 0:
+                await is_set_within(changed.event, left_s)
+            else:
+                logger.warning("dropped a restore that was not finished")
+                await propose(DropRestore(digest=progress.digest))

@@ -33,11 +33,11 @@ from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.large_nodes import propose_in_groups
 from registry.server.leader import SESSION_COMMANDS, LeaderDuties
 from registry.server.levels import validate_level
-from registry.server.members import MemberPool, ServerMember, host_port, servers_of
+from registry.server.members import LonePool, MemberPool, ServerMember, host_port, servers_of
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
 from registry.server.reconcile import LocalServerFacts
-from registry.server.restores import RESTORE_COMMANDS, RestoreGuard
+from registry.server.restores import RESTORE_COMMANDS, prepare_restore
 from registry.server.rpc.calls import (
     Call,
     CommandCall,
@@ -47,11 +47,10 @@ from registry.server.rpc.calls import (
     QueryCall,
     RemoveCall,
 )
-from registry.server.rpc.confirmation import Confirmation
 from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
-from registry.server.validation import Validation
+from registry.server.validation import plugin_refusal
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.machine import StateMachine, encode_command
@@ -109,31 +108,18 @@ class Server:
         self.network = network
         self.reads = Reads(machine, driver, hold_timeout_s=settings.hold_timeout_s)
         #: Delivers changes to the plugins that subscribe to them.
-        self.feed = ChangeFeed(machine, self, sinks, show)
-        self._validation = Validation(validators) if validators else None
-        self._restores = RestoreGuard(machine)
+        self.feed = ChangeFeed(machine, self.propose, sinks, show)
+        self._validators = tuple(validators)
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is kept until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
-        self.duties = LeaderDuties(
-            settings.facts,
-            machine,
-            self,
-            driver,
-            autopilot=settings.autopilot,
-            more=(self.feed.lead, lambda: self._restores.drop_abandoned(self.propose)),
-            confirmation=(
-                Confirmation(network.hello, driver, network.addresses.connected_address)
-                if network
-                else None
-            ),
-        )
+        self.pool: MemberPool = LonePool(settings.facts.as_member())
+        self.duties = LeaderDuties(self)
         self.bootstrap = Bootstrap(
             expect=settings.bootstrap_expect,
-            datacenter=settings.facts.datacenter,
             consensus=driver,
-            pool=lambda: self.duties.pool,
-            ask=lambda server: self._ask_at(server.rpc_address, PeersCall()),
+            servers=self.server_members,
+            ask=lambda address: self._ask_at(address, PeersCall()),
             replace_former=lambda answers: self.readmission.replace_former(answers),
         )
         self.readmission = Readmission(
@@ -144,18 +130,10 @@ class Server:
             remove=self._remove_former_entry,
         )
         self._connections = network.pool if network else Pool(Hello("", ""))
-        self.forwarding = Forwarding(
-            driver,
-            self._connections,
-            address_of=self.address_of,
-            hold_timeout_s=settings.hold_timeout_s,
-        )
-        facts = settings.facts
+        facts, hold_s = settings.facts, settings.hold_timeout_s
+        self.forwarding = Forwarding(driver, self._connections, self.address_of, hold_s)
         self.datacenters: DatacenterClients = DatacenterClients(
-            facts.datacenter,
-            facts.node_name,
-            hold_timeout_s=settings.hold_timeout_s,
-            count=lambda name: self.count(name),
+            facts.datacenter, facts.node_name, hold_s, lambda name: self.count(name)
         )
         #: Called with the name of a counter to increment.
         self.count: Callable[[str], None] = lambda name: None
@@ -194,14 +172,15 @@ class Server:
     ) -> None:
         """Use these change sinks and write validators from now on."""
         self.feed.replace(sinks)
-        self._validation = Validation(validators) if validators else None
+        self._validators = tuple(validators)
 
     def attach(self, pool: MemberPool, wan: WanPool | None = None) -> None:
         """Follow these gossip pools from now on. Before, the pool contains only this server."""
         if self.network is not None:
             for member in pool.members():
                 self.network.member_changed(member)
-        self.duties.attach(pool)
+        self.pool = pool
+        self.duties.reconciler.request_pass()
         self._members_changed()
         if wan is not None:
             self.datacenters.attach(wan)
@@ -210,7 +189,7 @@ class Server:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
         if self.network is not None:
             self.network.member_changed(member)
-        self.duties.member_changed(member)
+        self.duties.reconciler.member_changed(member)
         self._members_changed()
 
     def _members_changed(self) -> None:
@@ -220,7 +199,7 @@ class Server:
 
     def server_members(self) -> list[ServerMember]:
         """The servers of this datacenter, as the gossip pool knows them."""
-        return servers_of(self.duties.pool.members(), self.settings.facts.datacenter)
+        return servers_of(self.pool.members(), self.settings.facts.datacenter)
 
     async def _ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address."""
@@ -244,7 +223,7 @@ class Server:
         Only a command that was refused before it was appended is tried again. If the outcome is
         unknown, `OutcomeUnknown` is raised.
         """
-        if self._validation is not None and (refused := await self._validation.refusal(command)):
+        if self._validators and (refused := await plugin_refusal(self._validators, command)):
             return refused
         try:
             return await self.propose(command)
@@ -267,7 +246,7 @@ class Server:
         if isinstance(command, RESTORE_COMMANDS):
             if not self.driver.is_leader:
                 raise NotLeader(self.driver.leader_id)
-            prepared = await self._restores.prepare(command)
+            prepared = await prepare_restore(self.machine, command)
             if isinstance(prepared, Refused):
                 return prepared
             command = prepared
@@ -283,10 +262,6 @@ class Server:
         if isinstance(command, GiveOrder):
             self.on_order(command.node)
         return result
-
-    async def barrier(self) -> None:
-        """Return when everything committed so far is applied here. Raises `NotLeader`."""
-        await self.driver.barrier()
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         """Answer from this server if the consistency mode allows it, else from the leader."""

@@ -29,27 +29,20 @@ _VERBS: dict[type[Command], str] = {
     KvUnlock: "unlock",
     KvDelete: "delete",
     KvDeleteCas: "delete-cas",
-    KvDeleteTree: DELETE_TREE,
 }
 
 
-class Validation:
-    """Asks the validators about a command."""
-
-    def __init__(self, validators: Sequence[KvValidator]) -> None:
-        self._validators = list(validators)
-
-    async def refusal(self, command: Command) -> Refused | None:
-        """Return the refusal of a command, or None if all validators accept it."""
-        for write in kv_writes(command):
-            for validator in self._validators:
-                if _concerns(write, validator.prefix):
-                    try:
-                        await validator.validate(write)  # async, because its guard wraps it
-                    except WriteRefused as refusal:
-                        kind = _KINDS.get(refusal.status, "bad-request")
-                        return Refused(refusal.text, kind)
-        return None
+async def plugin_refusal(validators: Sequence[KvValidator], command: Command) -> Refused | None:
+    """Return the refusal of a command, or None if all validators accept it."""
+    for write in kv_writes(command):
+        for validator in validators:
+            if _concerns(write, validator.prefix):
+                try:
+                    await validator.validate(write)  # async, because its guard wraps it
+                except WriteRefused as refusal:
+                    kind = _KINDS.get(refusal.status, "bad-request")
+                    return Refused(refusal.text, kind)
+    return None
 
 
 def kv_writes(command: Command) -> Iterator[KvWrite]:
@@ -60,12 +53,10 @@ def kv_writes(command: Command) -> Iterator[KvWrite]:
             if isinstance(operation, KvOperation) and is_write(operation):
                 value = None if operation.verb.startswith("delete") else operation.value
                 yield _write(operation.verb, operation.key, value, operation.flags, origin)
-        return
-    verb = _VERBS.get(type(command))
-    if isinstance(command, KvSet | KvCas | KvLock | KvUnlock):
-        yield _write(verb or "", command.key, command.value, command.flags, origin)
+    elif isinstance(command, KvSet | KvCas | KvLock | KvUnlock):
+        yield _write(_VERBS[type(command)], command.key, command.value, command.flags, origin)
     elif isinstance(command, KvDelete | KvDeleteCas):
-        yield _write(verb or "", command.key, None, 0, origin)
+        yield _write(_VERBS[type(command)], command.key, None, 0, origin)
     elif isinstance(command, KvDeleteTree):
         yield _write(DELETE_TREE, command.prefix, None, 0, origin)
 

@@ -21,6 +21,7 @@ from registry.errors import RegistryError
 from registry.raft.messages import SnapshotChunk, SnapshotMeta, SnapshotReply
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import IncomingSnapshot, SnapshotStore
+from registry.tasks import is_set_within
 
 logger = logging.getLogger("registry.raft")
 
@@ -93,12 +94,8 @@ class Sending:
         return False
 
     async def _next_answer(self) -> SnapshotReply | None:
-        try:
-            async with asyncio.timeout(self.settings.election_timeout_ms / 1000):
-                await self._answered.wait()
-        except TimeoutError:
-            return None
-        return self._answer
+        timeout_s = self.settings.election_timeout_ms / 1000
+        return self._answer if await is_set_within(self._answered, timeout_s) else None
 
 
 @dataclass(eq=False)

@@ -20,6 +20,7 @@ from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine
 from registry.state.search import KvSearch
+from registry.tasks import is_set_within
 
 
 class ReadGate(Protocol):
@@ -84,20 +85,14 @@ class Reads:
                     return result
                 self.blocking += 1
                 try:
-                    async with asyncio.timeout(left):
-                        await waiter.event.wait()
-                except TimeoutError:
-                    continue  # one last round returns the unchanged answer
+                    # After a timeout, one last round returns the unchanged answer.
+                    await is_set_within(waiter.event, left)
                 finally:
                     self.blocking -= 1
 
-    async def admit(self) -> None:
-        """Return when the local state may answer a default read. Raises like `read`."""
-        await self._admit(ReadOptions())
-
     async def _answer(self, query: Query, options: ReadOptions) -> ReadResult:
         while True:
-            mode = await self._admit(options)
+            mode = await self.admit(options)
             generation = self._machine.generation
             try:
                 found = await self._run(query, options)
@@ -135,7 +130,7 @@ class Reads:
             mode=mode,
         )
 
-    async def _admit(self, options: ReadOptions) -> str:
+    async def admit(self, options: ReadOptions) -> str:
         """Wait until this server may answer. Returns the consistency mode of the answer."""
         if options.mode == "stale":
             contact_ms = self._gate.last_contact_ms()
@@ -143,17 +138,12 @@ class Reads:
             limit_ms = NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms
             if contact_ms <= limit_ms:
                 return "stale"
-            await self._leader_barrier(consistent=False)
+        elif options.mode == "default" and self._gate.try_lease_read():
             return "default"
-        if options.mode == "default" and self._gate.try_lease_read():
-            return "default"
-        await self._leader_barrier(consistent=options.mode == "consistent")
-        return options.mode
-
-    async def _leader_barrier(self, *, consistent: bool) -> None:
-        """Hold the read until this leader may answer, up to the hold time (R-34)."""
         try:
+            # Hold the read until this leader may answer (R-34).
             async with asyncio.timeout(self._hold_timeout_s):
-                await self._gate.read_barrier(consistent)
+                await self._gate.read_barrier(options.mode == "consistent")
         except TimeoutError as problem:
             raise NoLeader from problem
+        return "default" if options.mode == "stale" else options.mode

@@ -74,10 +74,8 @@ class AddressBook:
 
     def configure(self, configuration: Configuration) -> None:
         """Use the addresses of a new Raft configuration."""
-        before, self._configured = (
-            self._configured,
-            {s.id: s.address for s in configuration.servers},
-        )
+        before = self._configured
+        self._configured = {server.id: server.address for server in configuration.servers}
         for server_id in before | self._configured:
             if before.get(server_id) != self._configured.get(server_id):
                 self._update(server_id)

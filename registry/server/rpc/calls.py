@@ -17,7 +17,6 @@ import asyncio
 import functools
 import tempfile
 import time
-from collections.abc import Iterator
 from contextlib import suppress
 from types import NoneType
 from typing import IO, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, get_args
@@ -420,9 +419,5 @@ class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
             with suppress(RegistryError):  # the server closes it with the connection anyway
                 await target.call(DUMP_CLOSE, handle)
         file.seek(0)
-        return StateDump(opened.index, opened.term, _pieces(file), file.close)
-
-
-def _pieces(file: IO[bytes]) -> Iterator[bytes]:
-    while piece := file.read(_PIECE_BYTES):
-        yield piece
+        pieces = iter(lambda: file.read(_PIECE_BYTES), b"")
+        return StateDump(opened.index, opened.term, pieces, file.close)

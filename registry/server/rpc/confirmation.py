@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
-from typing import Protocol
+from collections.abc import Callable
+from dataclasses import dataclass
 
 from registry.errors import RegistryError
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange
-from registry.raft.messages import Configuration, VotingRole
+from registry.raft.messages import VotingRole
+from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import FollowerView
 from registry.rpc.connection import dial
 from registry.rpc.stream import Hello
@@ -50,30 +51,16 @@ def is_responding(follower: FollowerView | None) -> bool:
     return follower is not None and follower.match > 0 and follower.silence_ms < CONTACT_MAX_MS
 
 
-class ConfiguredServers(Protocol):
-    """The leader's view of consensus; implemented by `registry.raft.shell.driver.RaftDriver`."""
-
-    @property
-    def configuration(self) -> Configuration: ...
-    def followers(self) -> Mapping[str, FollowerView]: ...
-
-
+@dataclass(eq=False)
 class Confirmation:
     """Remembers which servers have answered. `run` asks them while this server leads."""
 
-    def __init__(
-        self,
-        hello: Hello,
-        consensus: ConfiguredServers,
-        connected_address: Callable[[str], str],
-    ) -> None:
-        """`hello` is the greeting of this server.
+    hello: Hello  # the greeting of this server
+    consensus: RaftDriver
+    #: Returns the address at which Raft is connected to a server, by id.
+    connected_address: Callable[[str], str]
 
-        `connected_address` returns the address at which Raft is connected to a server, by id.
-        """
-        self._hello = hello
-        self._consensus = consensus
-        self._connected_address = connected_address
+    def __post_init__(self) -> None:
         # Pairs of server id and address. The newest waiting pair is asked first, so that a real
         # server does not queue behind thousands of forged ones.
         self._found: set[tuple[str, str]] = set()
@@ -86,21 +73,18 @@ class Confirmation:
         """Why this change must not be made now, or "" if it may."""
         if isinstance(change, AddLearner | ChangeAddress):
             return self._objection_to_address(change)
-        if is_responding(self._consensus.followers().get(change.id)):
+        if is_responding(self.consensus.followers().get(change.id)):
             return "it still answers"
         return ""
 
     def _objection_to_address(self, change: AddLearner | ChangeAddress) -> str:
         wanted = (change.id, change.address)
-        if wanted in self._found or change.id == self._hello.server_id:
+        if wanted in self._found or change.id == self.hello.server_id:
             return ""
         if isinstance(change, ChangeAddress):
-            return (
-                ""
-                if self._connected_address(change.id) == change.address
-                else "raft is not connected there"
-            )
-        servers = self._consensus.configuration.servers
+            is_there = self.connected_address(change.id) == change.address
+            return "" if is_there else "raft is not connected there"
+        servers = self.consensus.configuration.servers
         if sum(server.role is VotingRole.LEARNER for server in servers) >= LEARNERS_MAX:
             return f"there are {LEARNERS_MAX} learners already"
         self._waiting.pop(wanted, None)
@@ -135,7 +119,7 @@ class Confirmation:
         for number in range(TRIES):
             await asyncio.sleep(number * RETRY_S)
             try:
-                connection = await dial(address, self._hello, timeout_s=ANSWER_S)
+                connection = await dial(address, self.hello, timeout_s=ANSWER_S)
             except RegistryError as problem:
                 logger.debug("a server of the pool does not answer: error=%s", problem)
             else:

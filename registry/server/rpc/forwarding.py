@@ -16,7 +16,8 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from dataclasses import dataclass
+from typing import TypeVar
 
 import msgspec
 
@@ -29,6 +30,7 @@ from registry.errors import (
     Unreachable,
 )
 from registry.raft.membership import ChangePending
+from registry.raft.shell.driver import RaftDriver
 from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
 from registry.server.rpc.calls import LeaderCall
@@ -48,15 +50,6 @@ _JITTER = 1 / 16
 
 #: Refusals that come before anything is executed, and that pass after a moment.
 TEMPORARY_REFUSALS = (TransferInProgress, ChangePending)
-
-
-class KnownLeader(Protocol):
-    """The leader as this server knows it."""
-
-    @property
-    def is_leader(self) -> bool: ...
-    @property
-    def leader_id(self) -> str: ...
 
 
 class Hold:
@@ -91,24 +84,18 @@ class Hold:
             self._left_s -= loop.time() - began
 
 
+@dataclass(eq=False)
 class Forwarding:
     """Sends the requests of one server to the leader."""
 
-    def __init__(
-        self,
-        consensus: KnownLeader,
-        pool: Pool,
-        *,
-        address_of: Callable[[str], str],
-        hold_timeout_s: float,
-        rng: random.Random | None = None,
-    ) -> None:
-        """`address_of` returns the address of a server by its id, or "" if it is unknown."""
-        self._consensus = consensus
-        self._address_of = address_of
-        self._pool = pool
-        self._hold_timeout_s = hold_timeout_s
-        self._random = rng or random.Random()
+    consensus: RaftDriver
+    pool: Pool
+    #: Returns the address of a server by its id, or "" if it is unknown.
+    address_of: Callable[[str], str]
+    hold_timeout_s: float
+
+    def __post_init__(self) -> None:
+        self._random = random.Random()
         self._changed = asyncio.Event()
         #: Time limits of the requests that wait for another server, with the id of that server.
         self._waiting: dict[asyncio.Timeout, str] = {}
@@ -117,7 +104,7 @@ class Forwarding:
         """Consensus has found another leader, or has lost the leader."""
         self._changed.set()
         self._changed = asyncio.Event()
-        leader = self._consensus.leader_id
+        leader = self.consensus.leader_id
         if not leader:
             return
         grace_ends = asyncio.get_running_loop().time() + MOVED_GRACE_S
@@ -142,18 +129,18 @@ class Forwarding:
         `repeatable`. Other errors of the leader pass through.
         """
         forwarded = msgspec.structs.replace(call, hop=1)
-        limit_s = self._hold_timeout_s + call.takes_s
-        hold = Hold(hold_s or self._hold_timeout_s, self._random, self._pool.no_leader)
+        limit_s = self.hold_timeout_s + call.takes_s
+        hold = Hold(hold_s or self.hold_timeout_s, self._random, self.pool.no_leader)
         refusal: Unavailable | None = None
         loop = asyncio.get_running_loop()
         while True:
             began = loop.time()
-            leader, changed = self._consensus.leader_id, self._changed
+            leader, changed = self.consensus.leader_id, self._changed
             try:
-                if self._consensus.is_leader:
+                if self.consensus.is_leader:
                     return await answer()
-                if address := self._address_of(leader):
-                    connection = await hold.spend(self._pool.connect(address))
+                if address := self.address_of(leader):
+                    connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
                     return await self._at(leader, forwarded.send(connection), limit_s)
             except (NotLeader, Unreachable):

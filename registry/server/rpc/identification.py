@@ -25,11 +25,12 @@ from contextlib import suppress
 
 import msgspec
 
-from registry.errors import RegistryError, RemoteProtocolError
+from registry.errors import RegistryError
 from registry.rpc.pool import Pool
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.server.rpc.addresses import AddressBook
+from registry.server.rpc.calls import decode
 
 logger = logging.getLogger("registry.server.raft")
 
@@ -75,10 +76,7 @@ class Nonces:
 
     async def vouch(self, caller: Caller, body: bytes) -> bytes:
         """Answer an acceptor's question: one byte for yes, an empty body for no."""
-        try:
-            call = msgspec.msgpack.decode(body, type=VouchCall)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
-            raise RemoteProtocolError(f"not a VouchCall: {problem}") from problem
+        call = decode(body, VouchCall)
         return b"\x01" if self._peers.get(call.nonce) == call.acceptor else b""
 
 
@@ -92,8 +90,6 @@ class Identification:
         self._pool = pool
         self._attempts: set[asyncio.Timeout] = set()
         self._logged: set[tuple[str, str]] = set()
-        #: The number of refused callers.
-        self.refused = 0
 
     def addresses_changed(self) -> None:
         """Ask again at once: a server that could not be reached may have a new address."""
@@ -109,7 +105,6 @@ class Identification:
         """
         reason = await self._objection(hello, host)
         if reason:
-            self.refused += 1
             self._log(host, reason)
         return reason
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from registry.errors import ConfigError
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
@@ -58,8 +59,9 @@ class ServerNetwork:
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
         self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
         self._identification = Identification(settings.server_id, self.addresses, self.pool)
+        admit = partial(hello_error, self.hello)
         self.rpc = RpcServer(
-            self.hello, admit=self._admit, identify=self._identify, settings=settings.rpc
+            self.hello, admit=admit, identify=self._identify, settings=settings.rpc
         )
         self.rpc.serve(
             {identification.METHOD: self.transport.nonces.vouch},
@@ -95,9 +97,6 @@ class ServerNetwork:
     def _address_changed(self, server_id: str) -> None:
         self.transport.address_changed(server_id)
         self._identification.addresses_changed()
-
-    def _admit(self, hello: Hello) -> str:
-        return hello_error(self.hello, hello)
 
     async def _identify(self, hello: Hello, host: str) -> str:
         if hello.meant not in ("", self.hello.server_id):

@@ -19,13 +19,14 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import Protocol
 
 import msgspec
 
 from registry.errors import TooLarge, Unreachable
 from registry.raft.messages import AnyMessage, Configuration
+from registry.raft.shell.driver import RaftDriver
 from registry.rpc.connection import Connection, Declined, NoGreeting, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.server import Caller
@@ -47,25 +48,17 @@ MESSAGES_MAX = 4096
 BYTES_MAX = 64 << 20
 
 
-class Receiver(Protocol):
-    """The part of the Raft driver that a transport calls."""
-
-    def receive(self, message: AnyMessage) -> None: ...
-    def unreachable(self, peer: str) -> None: ...
-    def gone(self, peer: str) -> None: ...
-
-
+@dataclass(eq=False)
 class _Link:
     """The queue and connection for one peer at one address. Only the task of `run` uses them."""
 
-    def __init__(
-        self, peer: str, address: str, pool: Pool, unreachable: Callable[[str, bool], None]
-    ) -> None:
-        """`unreachable` is called with the peer's id and whether its process has probably ended."""
-        self.peer = peer
-        self.address = address
-        self._pool = pool
-        self._unreachable = unreachable
+    peer: str
+    address: str
+    pool: Pool
+    #: Called with the peer's id and whether its process has probably ended.
+    unreachable: Callable[[str, bool], None]
+
+    def __post_init__(self) -> None:
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._connection: Connection | None = None
@@ -89,7 +82,7 @@ class _Link:
         """Keep a connection open and send the queue over it, until cancelled."""
         while True:
             try:
-                connection = self._connection = await self._pool.connect(self.peer)
+                connection = self._connection = await self.pool.connect(self.peer)
             except Unreachable as problem:
                 is_gone = problem.refused
             else:
@@ -100,8 +93,8 @@ class _Link:
                     connection.close()
                 is_gone = connection.ended_by_peer
             self._clear()
-            self._unreachable(self.peer, is_gone)
-            await self._pool.ready(self.peer)
+            self.unreachable(self.peer, is_gone)
+            await self.pool.ready(self.peer)
 
     async def _use(self, connection: Connection) -> None:
         """Send the queue over this connection until the connection ends."""
@@ -142,7 +135,7 @@ class RpcTransport:
         self._settings = settings
         self._pool = Pool(hello, settings, dial_peer=self._dial)  # its keys are peer ids
         self.nonces = Nonces()
-        self._receiver: Receiver | None = None
+        self._receiver: RaftDriver | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._links: dict[str, _Link] = {}
         self._configured: frozenset[str] = frozenset()
@@ -150,7 +143,7 @@ class RpcTransport:
         self._undecodable = 0
         self._unidentified = 0
 
-    def attach(self, receiver: Receiver) -> None:
+    def attach(self, receiver: RaftDriver) -> None:
         """Deliver incoming messages to `receiver`, and report unreachable peers to it."""
         self._receiver = receiver
 

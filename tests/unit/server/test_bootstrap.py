@@ -215,7 +215,8 @@ class Race:
         self.network.attach(own, driver.receive)
         pool = FakePool(*members)
 
-        async def ask(server: ServerMember) -> PeersAnswer:
+        async def ask(address: str) -> PeersAnswer:
+            (server,) = (s for s in servers_of(pool.members(), "dc1") if s.rpc_address == address)
             self.questions += 1
             if (
                 {name, server.name} & self.cut_off
@@ -236,9 +237,8 @@ class Race:
             pool,
             Bootstrap(
                 expect=expect,
-                datacenter="dc1",
                 consensus=driver,
-                pool=lambda: pool,
+                servers=lambda: servers_of(pool.members(), "dc1"),
                 ask=ask,
                 replace_former=self.replace_former,
                 pauses_s=(0.01,),
@@ -428,10 +428,9 @@ async def test_a_member_change_ends_a_pause() -> None:
     machine = race.add("a", 3, *expecting("a"))
     machine.bootstrap = Bootstrap(
         expect=3,
-        datacenter="dc1",
         consensus=machine.driver,
-        pool=lambda: machine.pool,
-        ask=machine.bootstrap._ask,
+        servers=lambda: servers_of(machine.pool.members(), "dc1"),
+        ask=machine.bootstrap.ask,
         replace_former=race.replace_former,
         pauses_s=(600.0,),
     )

@@ -71,7 +71,7 @@ class Fed:
     def __init__(self, *sinks: ChangeSink, replica: Replica | None = None) -> None:
         self.replica = replica or Replica()
         self.proposer = Proposer(self.replica)
-        self.feed = ChangeFeed(self.replica.machine, self.proposer, sinks, show_record)
+        self.feed = ChangeFeed(self.replica.machine, self.proposer.propose, sinks, show_record)
 
 
 @asynccontextmanager

@@ -310,8 +310,8 @@ async def test_two_servers_that_each_expect_the_other_to_lead(
         leader_id = third.id
         leader_address = third.address
 
-    monkeypatch.setattr(follower.server.forwarding, "_consensus", Mistaken())
-    monkeypatch.setattr(third.server.forwarding, "_consensus", Mistaken())
+    monkeypatch.setattr(follower.server.forwarding, "consensus", Mistaken())
+    monkeypatch.setattr(third.server.forwarding, "consensus", Mistaken())
     result = await outcome(follower.server.write(KvSet(key=b"a", value=b"")))
     assert isinstance(result, NoLeader)
 
@@ -390,7 +390,7 @@ async def test_a_server_is_removed_during_other_configuration_changes(
     leader, follower = await cluster.leader(), await cluster.follower()
     third = next(each for each in cluster.members if each not in (leader, follower))
     for number in range(2):
-        await leader.server.barrier()  # so that the leader's own first entry is committed
+        await leader.driver.barrier()  # so that the leader's own first entry is committed
         index = leader.driver.configuration.index
         learner = AddLearner(id=f"l{number}", address=f"127.0.0.1:{number}", based_on=index)
         await leader.driver.change_configuration(learner)

@@ -90,7 +90,7 @@ class Cluster:
         self.changes.append(change)
 
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
-        return Reconciler(FACTS, self.backend.machine, self, self, lambda: pool, **options)
+        return Reconciler(FACTS, self.backend.machine, self.propose, self, lambda: pool, **options)
 
     def status(self, node: str) -> str:
         check = get_check(self.backend.machine.reader, node, "serfHealth")

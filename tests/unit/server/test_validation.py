@@ -10,7 +10,7 @@ import pytest
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused, hookimpl
 from registry.plugins import Plugins
 from registry.plugins.record import FAILURES_MAX
-from registry.server.validation import Validation, kv_writes
+from registry.server.validation import kv_writes, plugin_refusal
 from registry.state import base
 from registry.state.base import Command, Refused
 from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvReap, KvSet
@@ -83,7 +83,7 @@ def plugins() -> Iterator[Plugins]:
 
 
 async def refusal_of(plugins: Plugins, command: Command) -> Refused | None:
-    return await Validation(plugins.kv_validators()).refusal(command)
+    return await plugin_refusal(plugins.kv_validators(), command)
 
 
 async def test_registry_kv_validators(plugins: Plugins) -> None:
