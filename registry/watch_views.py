@@ -1,106 +1,125 @@
-"""Watch data for handlers, in the format that Consul's own watches use.
+"""The types of watches, and the data that their handlers get.
 
-Handlers for Consul expect the structures of its Go client. These order their fields differently
-from the HTTP response, and include fields that the response omits. All functions here are pure and
-work on parsed JSON; the command line and the agent share them. Source: the API documentation of the
-endpoints in `endpoint`, and recorded output of `watch`.
+Handlers get the objects of the HTTP API as Consul's Go client encodes them; only the differences
+are described here. All functions are pure and work on parsed JSON; the command line and the agent
+share them. Source: the API documentation, and recorded output of `watch`.
 """
 
 from __future__ import annotations
 
 import json
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-#: Watch types that need only an agent's HTTP API.
-TYPES = ("key", "keyprefix", "services", "nodes", "service", "checks", "event", "agent_service")
+#: Pause after n failures in a row: n * n times the first value, up to the second.
+RETRY_S, RETRY_S_MAX = 5.0, 180.0
 
 
-#: Watch type -> the fields that it supports.
-FIELDS = {
-    "key": {"key", "stale"},
-    "keyprefix": {"prefix", "stale"},
-    "services": {"stale"},
-    "nodes": {"stale"},
-    "service": {"service", "tag", "passingonly", "stale"},
-    "checks": {"service", "state", "stale"},
-    "event": {"name"},
-    "agent_service": {"service_id"},
+class WatchType(NamedTuple):
+    """The endpoint of a type of watch, and its parameters. The required one ends the path."""
+
+    path: str  # "": the type needs the service mesh, which is not supported
+    required: str = ""
+    optional: tuple[str, ...] = ()
+
+
+WATCH_TYPES: Final = {
+    "key": WatchType("/v1/kv/", "key", ("stale",)),
+    "keyprefix": WatchType("/v1/kv/", "prefix", ("stale",)),
+    "services": WatchType("/v1/catalog/services", optional=("stale",)),
+    "nodes": WatchType("/v1/catalog/nodes", optional=("stale",)),
+    "service": WatchType("/v1/health/service/", "service", ("stale", "tag", "passingonly")),
+    "checks": WatchType("/v1/health/", optional=("stale", "service", "state")),
+    "event": WatchType("/v1/event/list", optional=("name",)),
+    "connect_roots": WatchType(""),
+    "connect_leaf": WatchType("", "service"),
+    "agent_service": WatchType("/v1/agent/service/", "service_id"),
 }
 
+#: The fields of a check definition in the Go client, with their values if a check has none.
+NO_DEFINITION: Final = {
+    "Interval": "0s",
+    "Timeout": "0s",
+    "DeregisterCriticalServiceAfter": "0s",
+    "HTTP": "",
+    "Header": None,
+    "Method": "",
+    "Body": "",
+    "TLSSkipVerify": False,
+    "TCP": "",
+}
+#: Where the Go client has another order: the fields of a key, and the first fields of a service.
+_KEY_ORDER = ("Key", "CreateIndex", "ModifyIndex", "LockIndex", "Flags", "Value", "Session")
+_SERVICE_ORDER = ("Kind", "ID", "Service", "Tags", "Meta", "Port")
 
-class WatchError(ValueError):
-    """The watch definition is invalid; the message is one line."""
+
+def watch_error(kind: str, given: Mapping[str, Any]) -> str | None:
+    """Return why a watch of this type cannot have these parameters, or None."""
+    if kind not in WATCH_TYPES:
+        return f"Unsupported watch type: {kind}"
+    _, required, optional = WATCH_TYPES[kind]
+    if required and required not in given:
+        return f"Must specify a single {required} to watch"
+    if kind == "checks" and "service" in given and "state" in given:
+        return "Cannot specify service and state"
+    if foreign := sorted(given.keys() - {required, *optional}):
+        return f"Invalid parameters: [{' '.join(foreign)}]"
+    return None
 
 
 def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
-    """The path and the query parameters for a watch of this type.
-
-    `given` has the watch's own fields: key, prefix, service, tag (list), passingonly, state, name,
-    service_id. Raises `WatchError`.
-    """
-    match kind:
-        case "key":
-            return f"/v1/kv/{_need(given, 'key', 'key')}", {}
-        case "keyprefix":
-            return f"/v1/kv/{_need(given, 'prefix', 'prefix')}", {"recurse": True}
-        case "services" | "nodes":
-            return f"/v1/catalog/{kind}", {}
-        case "service":
-            path = f"/v1/health/service/{_need(given, 'service', 'service')}"
-            passing = bool(given.get("passingonly"))
-            return path, {"tag": list(given.get("tag") or []), "passing": passing}
-        case "checks":
-            return _checks_endpoint(given), {}
-        case "event":
-            return "/v1/event/list", {"name": given.get("name") or None}
-        case "agent_service":
-            return f"/v1/agent/service/{_need(given, 'service_id', 'service_id')}", {}
-    raise WatchError(f"Unsupported watch type: {kind}")
+    """The path and the query parameters for a valid watch."""
+    path, required, _ = WATCH_TYPES[kind]
+    if kind == "checks":
+        service, state = given.get("service"), given.get("state", "any")
+        path += f"checks/{service}" if service else f"state/{state}"
+    return quote(path + given.get(required, "")), {
+        "recurse": kind == "keyprefix",
+        "tag": list(given.get("tag", ())),
+        "passing": given.get("passingonly"),
+        "name": given.get("name"),
+    }
 
 
-def refuse_foreign_fields(kind: str, given: Iterable[str]) -> None:
-    """Raise `WatchError` if the watch has fields that its type does not support."""
-    if foreign := sorted(set(given) - FIELDS[kind]):
-        raise WatchError(f"Invalid parameters: [{' '.join(foreign)}]")
-
-
-def _need(given: Mapping[str, Any], field: str, what: str) -> str:
-    value = given.get(field)
-    if not value or not isinstance(value, str):
-        raise WatchError(f"Must specify a single {what} to watch")
-    return quote(value, safe="/")
-
-
-def _checks_endpoint(given: Mapping[str, Any]) -> str:
-    service, state = given.get("service"), given.get("state")
-    if service and state:
-        raise WatchError("Cannot specify service and state")
-    if service:
-        return f"/v1/health/checks/{quote(service, safe='/')}"
-    return f"/v1/health/state/{quote(state or 'any', safe='/')}"
+def retry_pause_s(failures: int) -> float:
+    return min(RETRY_S * failures**2, RETRY_S_MAX)
 
 
 def view(kind: str, answer: Any) -> Any:
     """The data for the handler, from the endpoint's JSON (None for a 404)."""
     match kind:
         case "key":
-            return _shaped("Key", answer[0]) if answer else None
+            return _key(answer[0]) if answer else None
         case "keyprefix":
-            return [_shaped("Key", entry) for entry in answer or []] or None
+            return [_key(entry) for entry in answer or []] or None
         case "services":
             return dict(sorted((answer or {}).items()))
-        case "nodes":
-            return [_shaped("Node", node) for node in answer or []]
         case "service":
             return [_instance(entry) for entry in answer or []]
         case "checks":
             return [_check(check) for check in answer or []]
-        case "event":
-            return [_shaped("Event", event) for event in answer or []]
+        case "nodes" | "event":
+            return answer or []
     return answer
+
+
+def _key(entry: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: entry.get(name, "") for name in _KEY_ORDER}
+
+
+def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
+    given = entry["Service"]
+    service = {name: given[name] for name in _SERVICE_ORDER if name in given} | given
+    service.pop("Ports", None)
+    return {**entry, "Service": service, "Checks": view("checks", entry["Checks"])}
+
+
+def _check(check: Mapping[str, Any]) -> dict[str, Any]:
+    given = check.get("Definition") or {}
+    definition = {name: given.get(name, unset) for name, unset in NO_DEFINITION.items()}
+    return {**check, "Definition": definition}
 
 
 def event_index(event_id: str) -> int:
@@ -126,43 +145,3 @@ def encode(data: Any, *, indent: int | str | None = None) -> str:
     separators = (",", ": ") if indent else (",", ":")
     text = json.dumps(data, indent=indent, separators=separators, ensure_ascii=False)
     return text.translate(_ESCAPED)
-
-
-#: The structures of the Go client, with the value of each field that the response omits.
-_SHAPES: Final[Mapping[str, Mapping[str, Any]]] = json.loads("""{
-"Key": {"Key": "", "CreateIndex": 0, "ModifyIndex": 0, "LockIndex": 0, "Flags": 0, "Value": null,
-    "Session": ""},
-"Node": {"ID": "", "Node": "", "Address": "", "Datacenter": "", "TaggedAddresses": null,
-    "Meta": null, "CreateIndex": 0, "ModifyIndex": 0},
-"Service": {"Kind": "", "ID": "", "Service": "", "Tags": null, "Meta": null, "Port": 0,
-    "Address": "", "TaggedAddresses": null, "Weights": {"Passing": 1, "Warning": 1},
-    "EnableTagOverride": false, "CreateIndex": 0, "ModifyIndex": 0,
-    "Proxy": {"MeshGateway": {}, "Expose": {}}, "Connect": {}},
-"Check": {"Node": "", "CheckID": "", "Name": "", "Status": "", "Notes": "", "Output": "",
-    "ServiceID": "", "ServiceName": "", "ServiceTags": null, "Type": "", "Definition": null,
-    "CreateIndex": 0, "ModifyIndex": 0},
-"Definition": {"Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s",
-    "HTTP": "", "Header": null, "Method": "", "Body": "", "TLSSkipVerify": false, "TCP": ""},
-"Event": {"ID": "", "Name": "", "Payload": null, "NodeFilter": "", "ServiceFilter": "",
-    "TagFilter": "", "Version": 1, "LTime": 0}
-}""")
-#: The check definition that Consul shows if a check has none.
-NO_DEFINITION: Final = _SHAPES["Definition"]
-
-
-def _shaped(shape: str, source: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: source.get(name, default) for name, default in _SHAPES[shape].items()}
-
-
-def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
-    service = _shaped("Service", entry["Service"])
-    for name in ("Kind", "TaggedAddresses"):
-        if not service[name]:
-            del service[name]
-    checks = [_check(check) for check in entry["Checks"]]
-    return {"Node": _shaped("Node", entry["Node"]), "Service": service, "Checks": checks}
-
-
-def _check(check: Mapping[str, Any]) -> dict[str, Any]:
-    definition = _shaped("Definition", check.get("Definition") or {})
-    return {**_shaped("Check", check), "Definition": definition}

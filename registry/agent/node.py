@@ -242,7 +242,7 @@ class AgentNode:
             log_tap=self._tap,
             datacenters=role.datacenters,
         )
-        watches = Watches(facade, self.plugins, render=self._front_ends.render_watch)
+        watches = Watches(facade, self._front_ends.render_watch)
         faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = MetricsFeed(self._metrics, self.plugins.metrics_sinks())
 

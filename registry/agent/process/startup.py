@@ -23,8 +23,7 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.local.records import FROM_FILE
 from registry.agent.process.start_problems import start_problems
-from registry.agent.watches.plan import validate_watch
-from registry.agent.watches.runner import MESH_TYPES, make_handler
+from registry.agent.watches.handlers import make_handler
 from registry.config.files import read_paths
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
@@ -130,10 +129,7 @@ def _problems(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:
         except (Rejected, ConfigError) as problem:
             yield ConfigError(str(problem), field=f"check {check.id}")
     for watch in loaded.watches:
-        if watch.type in MESH_TYPES:
-            continue
         try:
-            validate_watch(watch, config.datacenter)
-            make_handler(watch, plugins)
+            make_handler(watch, config.datacenter, plugins)
         except ConfigError as problem:
             yield problem

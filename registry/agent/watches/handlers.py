@@ -5,27 +5,22 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from typing import Protocol, runtime_checkable
+from typing import Any
 
 from registry.agent.http_clients import HttpClients, reason_of
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
-from registry.config.definitions import WatchDefinition
+from registry.config.definitions import WATCH_PARAMETERS, WatchDefinition
+from registry.errors import ConfigError
 from registry.hooks import WatchHandler
+from registry.plugins import Plugins
 from registry.values.durations import SECOND, format_duration
+from registry.watch_views import WATCH_TYPES, watch_error
 
 logger = logging.getLogger("registry.agent")
 
 OUTPUT_BYTES_MAX = 4096
 SHELL = "/bin/sh"
-
-
-@runtime_checkable
-class UsesHttpClients(Protocol):
-    """A handler that needs the agent's shared HTTP clients; they are passed before its first
-    call."""
-
-    def use_clients(self, clients: HttpClients) -> None: ...
 
 
 class ExecHandler:
@@ -55,10 +50,7 @@ class HttpHandler:
 
     def __init__(self, definition: WatchDefinition) -> None:
         self._definition = definition
-        self._clients = HttpClients()
-
-    def use_clients(self, clients: HttpClients) -> None:
-        self._clients = clients
+        self.clients = HttpClients()  # an agent replaces them with its shared ones
 
     async def __call__(self, index: int, data: bytes) -> None:
         import httpx
@@ -82,7 +74,7 @@ class HttpHandler:
         import httpx
 
         definition = self._definition
-        client = await self._clients.get(verify=not definition.http_tls_skip_verify)
+        client = await self.clients.get(verify=not definition.http_tls_skip_verify)
         headers = [
             (name, value) for name, values in definition.http_header.items() for value in values
         ]
@@ -105,12 +97,28 @@ class HttpHandler:
         logger.debug("watch handler output: path=%s output=%s", path, output.marked_text())
 
 
-def _create_exec(definition: WatchDefinition) -> ExecHandler:
-    return ExecHandler(definition.args)
+def make_handler(definition: WatchDefinition, datacenter: str, plugins: Plugins) -> Any:
+    """Return the function that receives the results of a watch; None if it needs the service mesh.
 
-
-def _create_shell(definition: WatchDefinition) -> ExecHandler:
-    return ExecHandler((SHELL, "-c", definition.handler))
+    Raises `ConfigError` if an agent in `datacenter` cannot run the watch or its handler.
+    """
+    values = {name: getattr(definition, field) for name, (field, _) in WATCH_PARAMETERS.items()}
+    if error := watch_error(definition.type, {name: each for name, each in values.items() if each}):
+        raise ConfigError(error, field="watches")
+    if not WATCH_TYPES[definition.type].path:
+        return None
+    if definition.datacenter and definition.datacenter.lower() != datacenter.lower():
+        raise ConfigError(f"No path to datacenter {definition.datacenter}", field="watches")
+    key = handler_key(definition)
+    if not key:
+        raise ConfigError("a watch needs args, handler or http_handler_config", field="watches")
+    kind = plugins.watch_handler(key)
+    if kind is None:
+        raise ConfigError(f'there is no watch handler "{key}"', field="watches")
+    try:
+        return kind.create(definition)
+    except ValueError as problem:
+        raise ConfigError(str(problem), field="watches") from problem
 
 
 def handler_key(definition: WatchDefinition) -> str:
@@ -129,7 +137,7 @@ def handler_key(definition: WatchDefinition) -> str:
 def builtin_watch_handlers() -> list[WatchHandler]:
     """Return the built-in handlers."""
     return [
-        WatchHandler(key="args", create=_create_exec),
-        WatchHandler(key="handler", create=_create_shell),
+        WatchHandler(key="args", create=lambda watch: ExecHandler(watch.args)),
+        WatchHandler(key="handler", create=lambda watch: ExecHandler((SHELL, "-c", watch.handler))),
         WatchHandler(key="http_handler_config", create=HttpHandler),
     ]

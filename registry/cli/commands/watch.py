@@ -25,17 +25,18 @@ from registry.client import AgentUnreachable, Response
 from registry.errors import RegistryError
 from registry.goflags import Flag, boolean, switch
 from registry.watch_views import (
-    TYPES,
-    WatchError,
+    WATCH_TYPES,
     encode,
     endpoint,
     new_events,
-    refuse_foreign_fields,
+    retry_pause_s,
     view,
+    watch_error,
 )
 
-#: The pause after the n-th failure in a row is 5 s times n squared, at most three minutes.
-RETRY_SECONDS, RETRY_SECONDS_MAX = 5.0, 180.0
+#: Types with these prefixes work only in the configuration of an agent.
+_AGENTS_OWN = ("connect_", "agent_")
+_TYPES = [kind for kind in WATCH_TYPES if not kind.startswith(_AGENTS_OWN)]
 
 #: The flags that select what is watched.
 _FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "stale")
@@ -43,7 +44,7 @@ _FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "s
 
 @command(
     "watch [options] [child...]",
-    Flag("type", f"What to watch: {', '.join(TYPES[:-1])}.", default=""),
+    Flag("type", f"What to watch: {', '.join(_TYPES)}.", default=""),
     Flag("key", "Key, for type key.", default=""),
     Flag("prefix", "Prefix, for type keyprefix.", default=""),
     Flag("service", "Service, for types service and checks.", default=""),
@@ -88,13 +89,11 @@ def _watch_view(call: Invocation) -> None:
     given = {name: call[name] for name in _FIELDS if call[name]}
     if "passingonly" in given:
         given["passingonly"] = _truth(given["passingonly"])
-    try:
-        if kind.startswith(("connect_", "agent_")):
-            raise WatchError(f"Type {kind} is not supported in the CLI tool")
-        path, parameters = endpoint(kind, given)
-        refuse_foreign_fields(kind, given)
-    except WatchError as problem:
-        raise CommandError(str(problem)) from problem
+    if kind.startswith(_AGENTS_OWN):
+        raise CommandError(f"Type {kind} is not supported in the CLI tool")
+    if error := watch_error(kind, given):
+        raise CommandError(error)
+    path, parameters = endpoint(kind, given)
     call.agent_facts()
     with suppress(KeyboardInterrupt):
         if call.arguments:
@@ -166,7 +165,7 @@ def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str,
             if last is None and isinstance(problem, AgentUnreachable):
                 raise CommandError(f"{QUERY_FAILED}: {problem}") from problem
             failures += 1
-            pause = min(RETRY_SECONDS * failures**2, RETRY_SECONDS_MAX)
+            pause = retry_pause_s(failures)
             warn(f"Watch errored, retrying in {pause:.0f} s: {problem}")
             time.sleep(pause)
             if kind != "event":

@@ -136,7 +136,7 @@ def http_handler(clients: HttpClients, url: str, **fields: object) -> HttpHandle
     assert handler_key(definition) == "http_handler_config"
     handler = KINDS["http_handler_config"].create(definition)
     assert isinstance(handler, HttpHandler)
-    handler.use_clients(clients)
+    handler.clients = clients
     return handler
 
 

@@ -97,8 +97,8 @@ def local(clock: ManualClock) -> LocalState:
 
 
 @pytest.fixture
-def facade(backend: Backend, local: LocalState) -> AgentFacade:
-    return make_facade(backend=backend, local=local)
+def facade(backend: Backend, local: LocalState, recorder: Recorder) -> AgentFacade:
+    return make_facade(backend=backend, local=local, plugins=recorder)
 
 
 @pytest.fixture
@@ -107,8 +107,8 @@ def recorder() -> Recorder:
 
 
 @pytest.fixture
-def watches(facade: AgentFacade, recorder: Recorder, clock: ManualClock) -> Watches:
-    return Watches(facade, recorder, render=render_watch, clock=clock)
+def watches(facade: AgentFacade) -> Watches:
+    return Watches(facade, render_watch)
 
 
 def watch(kind: str, **fields: Any) -> WatchDefinition:

@@ -1,0 +1,93 @@
+"""The results of a watch: first the current one, then one after each change. No source polls.
+
+Each result has an index. It comes from the catalog, from events (where it can only be compared for
+equality), or from a counter for a service of this agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from itertools import count
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade, Events
+from registry.agent.local.state import LocalState
+from registry.config.definitions import WatchDefinition
+from registry.state.base import Query, ReadOptions
+from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
+from registry.state.catalog.queries import ListNodes, ListServices
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet
+from registry.watch_views import event_index, new_events
+
+#: Time limit of one blocking read; without a change it is repeated, which costs one message.
+WAIT_S = 300.0
+
+Results = AsyncIterator[tuple[int, Any]]
+
+_QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
+    "key": lambda watch: KvGet(key=watch.key.encode("utf-8", "surrogateescape")),
+    "keyprefix": lambda watch: KvList(prefix=watch.prefix.encode("utf-8", "surrogateescape")),
+    "services": lambda watch: ListServices(),
+    "nodes": lambda watch: ListNodes(),
+    "service": lambda watch: ServiceHealth(
+        name=watch.service, tags=watch.tags or None, passing_only=watch.passing_only
+    ),
+    "checks": lambda watch: (
+        ServiceChecks(name=watch.service)
+        if watch.service
+        else ChecksInState(state=watch.state or "any")
+    ),
+}
+
+
+def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
+    """Yield indexes and values; a value may equal the previous one. Raises `RegistryError`."""
+    if watch.type == "event":
+        return _events(facade.events, watch.name)
+    if watch.type == "agent_service":
+        return _local_service(facade.local, watch.service_id)
+    return _blocking_reads(facade, watch)
+
+
+async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Results:
+    query = _QUERIES[watch.type](watch)
+    mode = "stale" if watch.stale else "default"
+    options = ReadOptions(datacenter=facade.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
+    index = 0
+    while True:
+        result = await facade.read(query, replace(options, min_index=index))
+        value = result.value
+        if isinstance(query, KvGet):  # an entry does not contain its key
+            value = [] if value is None else [(query.key, value)]
+        yield result.index, value
+        # A lower index means that the state was restored from a backup: start again from 0.
+        index = result.index if result.index >= index else 0
+
+
+async def _events(events: Events, name: str) -> Results:
+    """Yield user events with this name, or all: first the stored ones, then new ones."""
+    seen = None
+    while True:
+        found = events.list(name)
+        last = event_index(found[-1].id) if found else 0
+        if last == seen:
+            await events.wait(WAIT_S)
+        else:
+            yield last, new_events([event.to_api() for event in found], seen or 0)
+            seen = last
+
+
+async def _local_service(local: LocalState, service_id: str) -> Results:
+    """Yield a service of this agent; waits while it is not registered."""
+    seen, indexes = None, count(1)
+    while True:
+        service = local.services.get(service_id)
+        if service is None or service.definition is seen:
+            with local.waiting_for_service(service_id) as waiter:
+                await waiter.event.wait()
+        else:
+            seen = service.definition
+            yield next(indexes), service
