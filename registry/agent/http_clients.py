@@ -7,9 +7,11 @@ import os
 import re
 import socket
 import ssl
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from registry.agent.output import OutputTail
 from registry.config.tls import load_authorities
 from registry.config.values import AgentConfig
 
@@ -117,6 +119,16 @@ class HttpClients:
         clients, self._clients = list(self._clients.values()), {}
         for client in clients:
             await client.aclose()
+
+
+async def send(
+    client: httpx.AsyncClient, request: httpx.Request, body: OutputTail, *, follow: bool = True
+) -> httpx.Response:
+    """Send a request, `follow` redirects, and keep the end of the response in `body`."""
+    async with aclosing(await client.send(request, stream=True, follow_redirects=follow)) as answer:
+        async for chunk in answer.aiter_bytes():
+            body.write(chunk)
+    return answer
 
 
 def reason_of(problem: BaseException) -> str:

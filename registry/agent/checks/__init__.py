@@ -10,16 +10,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from registry.agent.checks.base import CheckContext, Follower, NeedsContext, TellsTimeout
 from registry.hooks import CheckType
-
-__all__ = [
-    "CheckContext",
-    "Follower",
-    "NeedsContext",
-    "TellsTimeout",
-    "builtin_check_types",
-]
 
 #: The modules of the built-in types. If a definition has fields of several, the first one is used.
 BUILTIN = (

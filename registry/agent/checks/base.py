@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from registry.agent.clock import Clock
 from registry.agent.http_clients import HttpClients
+from registry.agent.local.records import LocalCheck
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult
 from registry.state.topics import Waiter
@@ -25,8 +26,6 @@ from registry.values.durations import format_duration
 if TYPE_CHECKING:
     from registry.agent.facade import Backend
 
-PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
-STATUSES = (PASSING, WARNING, CRITICAL)
 
 #: Default time limits of a run (compatibility.md, section 9).
 SCRIPT_TIMEOUT_NS = 30_000_000_000
@@ -46,26 +45,11 @@ TLS_FIELDS = (
 Report = Callable[[CheckResult], None]
 
 
-class AliasedCheck(Protocol):
-    """The fields of a check that alias checks read."""
-
-    @property
-    def check_id(self) -> str: ...
-    @property
-    def name(self) -> str: ...
-    @property
-    def service_id(self) -> str: ...
-    @property
-    def status(self) -> str: ...
-    @property
-    def output(self) -> str: ...
-
-
 class LocalView(Protocol):
     """The services and checks of this node, as far as runners can read them."""
 
     def has_service(self, service_id: str) -> bool: ...
-    def check_views(self) -> Mapping[str, AliasedCheck]: ...
+    def check_views(self) -> Mapping[str, LocalCheck]: ...
     def waiting(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for changes of the service, its checks, and the checks of the node."""
         ...
@@ -103,6 +87,18 @@ class TellsTimeout(Protocol):
     def timed_out(self, timeout_ns: int) -> CheckResult:
         """Return the result after `run` was cancelled because `timeout_ns` had passed."""
         ...
+
+
+class BoundRunner:
+    """Base class for runners that use their definition and the context."""
+
+    context: CheckContext
+
+    def __init__(self, definition: CheckDefinition) -> None:
+        self.definition = definition
+
+    def bind(self, context: CheckContext) -> None:
+        self.context = context
 
 
 def timeout_of(definition: CheckDefinition) -> int:

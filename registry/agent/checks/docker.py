@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import shutil
 
-from registry.agent.checks.base import CRITICAL, WARNING
 from registry.agent.checks.script import ARGS, ScriptRunner
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, WARNING
 
 DOCKER = "docker"
 
@@ -30,11 +30,13 @@ class DockerRunner(ScriptRunner):
 
     def __init__(self, definition: CheckDefinition) -> None:
         args = definition.args
+        if not args:
+            raise ValueError("a docker check needs args")
+        super().__init__(definition)
         if len(args) == 1:
             shell = definition.shell or os.environ.get("SHELL") or "/bin/sh"
             args = (shell, "-c", *args)
-        command = (DOCKER, "exec", definition.docker_container_id, *args)
-        super().__init__(command, definition.output_max_size)
+        self._args = (DOCKER, "exec", definition.docker_container_id, *args)
 
     async def run(self) -> CheckResult:
         if shutil.which(DOCKER) is None:
@@ -47,16 +49,10 @@ class DockerRunner(ScriptRunner):
         return result
 
 
-def create(definition: CheckDefinition) -> DockerRunner:
-    if not definition.args:
-        raise ValueError("a docker check needs args")
-    return DockerRunner(definition)
-
-
 CHECK_TYPE = CheckType(
     key="docker_container_id",
     type_name="docker",
-    create=create,
+    create=DockerRunner,
     fields=(
         CheckField(
             "docker_container_id",

@@ -7,13 +7,15 @@ string (the service); a response has field 1, an enum (1 = SERVING).
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from typing import TYPE_CHECKING, Any
 
-from registry.agent.checks.base import CRITICAL, PASSING, TLS_FIELDS
+from registry.agent.checks.base import TLS_FIELDS
 from registry.agent.checks.tcp import split_address
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING
 
 if TYPE_CHECKING:
     import grpc.aio  # type: ignore[import-untyped]
@@ -22,8 +24,6 @@ METHOD = "/grpc.health.v1.Health/Check"
 SERVING = 1
 _FIELD_1_STRING, _FIELD_1_VARINT = 0x0A, 0x08
 _WIRE_VARINT, _WIRE_64, _WIRE_BYTES, _WIRE_32 = 0, 1, 2, 5
-#: Accept a trusted certificate even if its chain does not end at a root.
-_VERIFY_PARTIAL_CHAIN = 0x80000
 
 
 def encode_request(service: str) -> bytes:
@@ -144,10 +144,8 @@ def _presented_certificate(target: str) -> tuple[bytes, str]:
     pem = ssl.get_server_certificate((host, port), timeout=10)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.verify_flags |= _VERIFY_PARTIAL_CHAIN
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the chain need not end at a root
     context.load_verify_locations(cadata=pem)
-    import socket
-
     with (
         socket.create_connection((host, port), timeout=10) as raw,
         context.wrap_socket(raw) as connection,
@@ -162,13 +160,9 @@ def _presented_certificate(target: str) -> tuple[bytes, str]:
     return pem.encode(), next(iter(names + common), host)
 
 
-def create(definition: CheckDefinition) -> GrpcRunner:
-    return GrpcRunner(definition)
-
-
 CHECK_TYPE = CheckType(
     key="grpc",
     type_name="grpc",
-    create=create,
+    create=GrpcRunner,
     fields=(CheckField("grpc"), CheckField("grpc_use_tls", "bool"), *TLS_FIELDS),
 )

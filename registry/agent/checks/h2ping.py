@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import struct
 
-from registry.agent.checks.base import CRITICAL, PASSING, TLS_FIELDS, CheckContext
-from registry.agent.checks.tcp import dial_text, split_address, tls_options
-from registry.config.definitions import CheckDefinition
+from registry.agent.checks.base import TLS_FIELDS, BoundRunner
+from registry.agent.checks.tcp import connect, dial_text
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SETTINGS, PING, GOAWAY = 4, 6, 7
@@ -22,27 +22,17 @@ _PAYLOAD = b"registry"
 _FRAME_BYTES_MAX = 16384
 
 
-class H2PingRunner:
+class H2PingRunner(BoundRunner):
     """Connects, sends a PING and waits for its acknowledgement."""
 
-    def __init__(self, definition: CheckDefinition) -> None:
-        self._definition = definition
-        self._address = str(definition.plugin_settings["h2ping"])
-        self._context: CheckContext | None = None
-
-    def bind(self, context: CheckContext) -> None:
-        self._context = context
-
     async def run(self) -> CheckResult:
+        address = str(self.definition.plugin_settings["h2ping"])
+        tls = self.definition.h2ping_use_tls
         try:
-            host, port = split_address(self._address)
-            tls = {}
-            if self._definition.h2ping_use_tls:
-                tls = await tls_options(self._definition, host, self._context, "h2")
-            reader, writer = await asyncio.open_connection(host, port, **tls)
+            reader, writer = await connect(self, address, tls=tls, protocol="h2")
         except (OSError, ValueError) as problem:
-            text = dial_text(self._address, problem)
-            return CheckResult(CRITICAL, f"Failed to dial to {self._address}: {text}")
+            text = dial_text(address, problem)
+            return CheckResult(CRITICAL, f"Failed to dial to {address}: {text}")
         try:
             writer.write(PREFACE + frame(SETTINGS) + frame(PING, payload=_PAYLOAD))
             await _acknowledged(reader, writer)
@@ -77,14 +67,10 @@ async def _acknowledged(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
             raise ValueError("the server closed the connection")
 
 
-def create(definition: CheckDefinition) -> H2PingRunner:
-    return H2PingRunner(definition)
-
-
 CHECK_TYPE = CheckType(
     key="h2ping",
     type_name="h2ping",
-    create=create,
+    create=H2PingRunner,
     fields=(
         CheckField("h2ping", api_name="H2PING"),
         CheckField("h2ping_use_tls", "bool"),

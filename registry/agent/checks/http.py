@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from registry.agent.checks.base import CRITICAL, PASSING, TLS_FIELDS, WARNING, CheckContext
-from registry.agent.http_clients import reason_of
+from registry.agent.checks.base import TLS_FIELDS, BoundRunner
+from registry.agent.http_clients import reason_of, send
 from registry.agent.output import OutputTail
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
 
 USER_AGENT = "Consul Health Check"
@@ -21,53 +21,42 @@ _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 _METHOD = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 
-class HttpRunner:
+class HttpRunner(BoundRunner):
     """Sends one request, follows redirects, and keeps the end of the response."""
 
-    def __init__(self, definition: CheckDefinition) -> None:
-        self._definition = definition
-        self._method = definition.method or "GET"
-        self._context: CheckContext | None = None
-
-    def bind(self, context: CheckContext) -> None:
-        self._context = context
+    @property
+    def _method(self) -> str:
+        return self.definition.method or "GET"
 
     async def run(self) -> CheckResult:
         import httpx
 
-        assert self._context is not None, "bind comes first"
-        client = await self._context.http.get(verify=not self._definition.tls_skip_verify)
-        tail = OutputTail(self._context.output_bytes_max)
+        client = await self.context.http.get(verify=not self.definition.tls_skip_verify)
+        tail = OutputTail(self.context.output_bytes_max)
         if not _METHOD.fullmatch(self._method):
             return CheckResult(CRITICAL, f"net/http: invalid method {quote(self._method)}")
-        if error := url_error(self._definition.http):
-            return CheckResult(CRITICAL, f"parse {quote(self._definition.http)}: {error}")
-        if (scheme := scheme_of(self._definition.http)) not in ("http", "https"):
+        if error := url_error(self.definition.http):
+            return CheckResult(CRITICAL, f"parse {quote(self.definition.http)}: {error}")
+        if (scheme := scheme_of(self.definition.http)) not in ("http", "https"):
             reason = f"unsupported protocol scheme {quote(scheme)}"
             return CheckResult(CRITICAL, self._error_text(reason))
         try:
             request = httpx.Request(
                 self._method,
-                self._definition.http,
+                self.definition.http,
                 headers=self._headers(),
-                content=self._definition.body.encode() or None,
+                content=self.definition.body.encode() or None,
                 extensions=self._extensions(),
             )
             request.method = self._method  # httpx converts the method to upper case
-            response = await client.send(
-                request, stream=True, follow_redirects=not self._definition.disable_redirects
-            )
-            try:
-                async for chunk in response.aiter_bytes():
-                    tail.write(chunk)
-            finally:
-                await response.aclose()
+            follow = not self.definition.disable_redirects
+            response = await send(client, request, tail, follow=follow)
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as problem:
             return CheckResult(CRITICAL, self._error_text(reason_of(problem)))
         status = f"{response.status_code} {response.reason_phrase}"
         return CheckResult(
             state_of(response.status_code),
-            f"HTTP {self._method} {self._definition.http}: {status} Output: {tail.text()}",
+            f"HTTP {self._method} {self.definition.http}: {status} Output: {tail.text()}",
         )
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
@@ -76,13 +65,13 @@ class HttpRunner:
 
     def _extensions(self) -> dict[str, str]:
         """Return the server name for TLS, if it differs from the host in the URL."""
-        name = self._definition.tls_server_name
+        name = self.definition.tls_server_name
         return {"sni_hostname": name} if name else {}
 
     def _headers(self) -> list[tuple[str, str]]:
         given = [
             (name, value)
-            for name, values in self._definition.header.items()
+            for name, values in self.definition.header.items()
             for value in values
             if name.lower() not in _FRAMING
         ]
@@ -91,7 +80,7 @@ class HttpRunner:
         return given + [(name, value) for name, value in defaults if name.lower() not in names]
 
     def _error_text(self, reason: str) -> str:
-        return f"{self._method.capitalize()} {quote(self._definition.http)}: {reason}"
+        return f"{self._method.capitalize()} {quote(self.definition.http)}: {reason}"
 
 
 def scheme_of(url: str) -> str:
@@ -117,14 +106,10 @@ def state_of(status_code: int) -> str:
     return WARNING if status_code == 429 else CRITICAL
 
 
-def create(definition: CheckDefinition) -> HttpRunner:
-    return HttpRunner(definition)
-
-
 CHECK_TYPE = CheckType(
     key="http",
     type_name="http",
-    create=create,
+    create=HttpRunner,
     fields=(
         CheckField("http"),
         CheckField("method"),

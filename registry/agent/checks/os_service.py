@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from registry.agent.checks.base import CRITICAL, PASSING, WARNING
+from registry.agent.checks.base import BoundRunner
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 SYSTEMCTL = "systemctl"
 
@@ -20,32 +20,26 @@ _STATES = {
 _OUTPUT_BYTES_MAX = 1024
 
 
-class OsServiceRunner:
+class OsServiceRunner(BoundRunner):
     """Reads the state of one systemd unit."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-
     async def run(self) -> CheckResult:
+        name = str(self.definition.plugin_settings["os_service"])
         output = OutputTail(_OUTPUT_BYTES_MAX)
         try:
-            await run_process((SYSTEMCTL, "is-active", "--", self._name), output)
+            await run_process((SYSTEMCTL, "is-active", "--", name), output)
         except CannotStart as problem:
             return CheckResult(CRITICAL, f"checks of OS services need systemd: {problem}")
         state = output.text().strip()
         status = _STATES.get(state, CRITICAL)
         if status == PASSING:
-            return CheckResult(status, f'Service "{self._name}" is healthy')
-        return CheckResult(status, f'Service "{self._name}" is not healthy: {state}')
-
-
-def create(definition: CheckDefinition) -> OsServiceRunner:
-    return OsServiceRunner(str(definition.plugin_settings["os_service"]))
+            return CheckResult(status, f'Service "{name}" is healthy')
+        return CheckResult(status, f'Service "{name}" is not healthy: {state}')
 
 
 CHECK_TYPE = CheckType(
     key="os_service",
     type_name="os_service",
-    create=create,
+    create=OsServiceRunner,
     fields=(CheckField("os_service"),),
 )

@@ -10,22 +10,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 
-from registry.agent.checks.base import (
-    CRITICAL,
-    STATUSES,
-    WARNING,
-    Follower,
-    Report,
-    TellsTimeout,
-    timed_out_text,
-    timeout_of,
-)
+from registry.agent.checks.base import Follower, Report, TellsTimeout, timed_out_text, timeout_of
 from registry.agent.clock import Clock, pause
+from registry.config.definition_rules import STATUSES
 from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult, CheckRunner
+from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
@@ -37,7 +30,7 @@ FIRST_RUN_MIN = 0.05
 #: Pause before a `Follower` that failed is started again.
 FOLLOW_RETRY_SECONDS = 10.0
 
-Job = Callable[[], Awaitable[None]]
+Job = Callable[[], Coroutine[None, None, None]]
 
 
 class Threshold:
@@ -157,29 +150,20 @@ class CheckScheduler:
         self.stop(check_id)
         self._jobs[check_id] = job
         if self._group is not None:
-            self._spawn(check_id, job)
+            self._tasks[check_id] = self._group.create_task(job())
 
     def stop(self, check_id: str) -> None:
         self._jobs.pop(check_id, None)
         if (task := self._tasks.pop(check_id, None)) is not None:
             task.cancel()
 
-    def _spawn(self, check_id: str, job: Job) -> None:
-        assert self._group is not None
-        self._tasks[check_id] = self._group.create_task(_as_coroutine(job))
-
     async def run(self) -> None:
         """Run the jobs until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 self._group = group
-                for check_id, job in self._jobs.items():
-                    self._spawn(check_id, job)
+                self._tasks = {key: group.create_task(job()) for key, job in self._jobs.items()}
                 await asyncio.Event().wait()
         finally:
             self._group = None
             self._tasks.clear()
-
-
-async def _as_coroutine(job: Job) -> None:
-    await job()

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from registry.agent.checks.base import (
-    CRITICAL,
-    PASSING,
-    WARNING,
-    CheckContext,
-    timed_out_text,
-)
+from registry.agent.checks.base import CheckContext, timed_out_text
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 #: States by exit status; any other status, or an exit by a signal, is critical.
 EXIT_STATUSES = {0: PASSING, 1: WARNING}
@@ -21,17 +16,18 @@ EXIT_STATUSES = {0: PASSING, 1: WARNING}
 class ScriptRunner:
     """Runs the program without a shell, in its own process group."""
 
-    def __init__(self, args: tuple[str, ...], output_bytes_max: int) -> None:
-        self._args = args
-        self._output_bytes_max = output_bytes_max
-        self._output = OutputTail(output_bytes_max)
+    def __init__(self, definition: CheckDefinition) -> None:
+        if not definition.args:
+            raise ValueError("a script check needs args")
+        self._args = definition.args
+        self._output = OutputTail(definition.output_max_size)
 
     def bind(self, context: CheckContext) -> None:
-        self._output_bytes_max = context.output_bytes_max
+        self._output = OutputTail(context.output_bytes_max)
 
     async def run(self) -> CheckResult:
         """Run the program. Cancelling this call kills the process group."""
-        self._output = OutputTail(self._output_bytes_max)
+        self._output = OutputTail(self._output.limit)
         try:
             status = await run_process(self._args, self._output)
         except CannotStart as problem:
@@ -44,13 +40,7 @@ class ScriptRunner:
         return CheckResult(CRITICAL, "\n\n".join(filter(None, parts)))
 
 
-def create(definition: CheckDefinition) -> ScriptRunner:
-    if not definition.args:
-        raise ValueError("a script check needs args")
-    return ScriptRunner(definition.args, definition.output_max_size)
-
-
 ARGS = CheckField(
     "args", "strings", file_names=("scriptargs",), http_names=("scriptargs", "script_args")
 )
-CHECK_TYPE = CheckType(key="args", type_name="script", create=create, fields=(ARGS,))
+CHECK_TYPE = CheckType(key="args", type_name="script", create=ScriptRunner, fields=(ARGS,))

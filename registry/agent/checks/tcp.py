@@ -5,52 +5,38 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from typing import Any
 
-from registry.agent.checks.base import CRITICAL, PASSING, TLS_FIELDS, CheckContext
+from registry.agent.checks.base import TLS_FIELDS, BoundRunner
 from registry.agent.http_clients import os_error_text
-from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING
 
 
-class TcpRunner:
+class TcpRunner(BoundRunner):
     """Opens a connection and closes it."""
-
-    def __init__(self, definition: CheckDefinition) -> None:
-        self._definition = definition
-        self._address = definition.tcp
-        self._context: CheckContext | None = None
-
-    def bind(self, context: CheckContext) -> None:
-        self._context = context
 
     async def run(self) -> CheckResult:
         try:
-            host, port = split_address(self._address)
-            tls = {}
-            if self._definition.tcp_use_tls:
-                tls = await tls_options(self._definition, host, self._context)
-            _, writer = await asyncio.open_connection(host, port, **tls)
+            _, writer = await connect(self, self.definition.tcp, tls=self.definition.tcp_use_tls)
         except (OSError, ValueError) as problem:
-            return CheckResult(CRITICAL, dial_text(self._address, problem))
+            return CheckResult(CRITICAL, dial_text(self.definition.tcp, problem))
         writer.close()
-        return CheckResult(PASSING, f"TCP connect {self._address}: Success")
+        return CheckResult(PASSING, f"TCP connect {self.definition.tcp}: Success")
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
-        return CheckResult(CRITICAL, f"dial tcp {self._address}: i/o timeout")
+        return CheckResult(CRITICAL, f"dial tcp {self.definition.tcp}: i/o timeout")
 
 
-async def tls_options(
-    definition: CheckDefinition, host: str, context: CheckContext | None, protocol: str = ""
-) -> dict[str, Any]:
-    """Return the TLS arguments for `asyncio.open_connection`.
-
-    `protocol` is the protocol to negotiate (ALPN).
-    """
-    assert context is not None, "bind comes first"
-    verify = not definition.tls_skip_verify
-    tls = await context.http.tls_context(verify=verify, protocol=protocol)
-    return {"ssl": tls, "server_hostname": definition.tls_server_name or host}
+async def connect(
+    runner: BoundRunner, address: str, *, tls: bool, protocol: str = ""
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open a connection; with TLS, negotiate `protocol` (ALPN). Raises `OSError`, `ValueError`."""
+    host, port = split_address(address)
+    if not tls:
+        return await asyncio.open_connection(host, port)
+    verify, name = not runner.definition.tls_skip_verify, runner.definition.tls_server_name
+    context = await runner.context.http.tls_context(verify=verify, protocol=protocol)
+    return await asyncio.open_connection(host, port, ssl=context, server_hostname=name or host)
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -78,13 +64,9 @@ def dial_text(address: str, problem: Exception, network: str = "tcp") -> str:
     return f"dial {network}: {problem}"
 
 
-def create(definition: CheckDefinition) -> TcpRunner:
-    return TcpRunner(definition)
-
-
 CHECK_TYPE = CheckType(
     key="tcp",
     type_name="tcp",
-    create=create,
+    create=TcpRunner,
     fields=(CheckField("tcp"), CheckField("tcp_use_tls", "bool"), *TLS_FIELDS),
 )

@@ -3,10 +3,11 @@ within the TTL."""
 
 from __future__ import annotations
 
-from registry.agent.checks.base import CRITICAL, CheckContext, Report
-from registry.agent.clock import Clock, LoopClock, Wakeup
+from registry.agent.checks.base import CheckContext, Report
+from registry.agent.clock import Wakeup
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL
 from registry.values.durations import SECOND
 
 
@@ -17,12 +18,11 @@ class TtlRunner:
     one, so that frequent reports cost neither a timer nor a wake-up each.
     """
 
-    def __init__(self, ttl_ns: int) -> None:
-        self._ttl_s = ttl_ns / SECOND
-        self._clock: Clock = LoopClock()
-        self._refreshed = Wakeup(self._clock)
+    def __init__(self, definition: CheckDefinition) -> None:
+        self._ttl_s = definition.ttl_ns / SECOND
         self._deadline: float | None = None  # None: expired
-        self._last_output = ""
+        #: Of the last report, which may be from before a restart or a new registration.
+        self.last_output = ""
 
     def bind(self, context: CheckContext) -> None:
         self._clock = context.clock
@@ -31,16 +31,11 @@ class TtlRunner:
 
     def refresh(self, output: str) -> None:
         """Restart the TTL after a report of the application."""
-        self._last_output = output
+        self.last_output = output
         was_expired = self._deadline is None
         self._deadline = self._clock.monotonic() + self._ttl_s
         if was_expired:
             self._refreshed.set()
-
-    def remember(self, output: str) -> None:
-        """Set the output from before a restart or a new registration; the deadline does not
-        change."""
-        self._last_output = output
 
     async def follow(self, report: Report) -> None:
         while True:
@@ -57,21 +52,17 @@ class TtlRunner:
         return self._expired()
 
     def _expired(self) -> CheckResult:
-        if not self._last_output:
+        if not self.last_output:
             return CheckResult(CRITICAL, "TTL expired")
         return CheckResult(
-            CRITICAL, f"TTL expired (last output before timeout follows): {self._last_output}"
+            CRITICAL, f"TTL expired (last output before timeout follows): {self.last_output}"
         )
-
-
-def create(definition: CheckDefinition) -> TtlRunner:
-    return TtlRunner(definition.ttl_ns)
 
 
 CHECK_TYPE = CheckType(
     key="ttl",
     type_name="ttl",
-    create=create,
+    create=TtlRunner,
     fields=(CheckField("ttl", "duration"),),
     selected_by=("ttl_ns",),
     schedule="ttl",

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 
-from registry.agent.checks.base import CRITICAL, PASSING
 from registry.agent.checks.tcp import dial_text, split_address
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.values.catalog import CRITICAL, PASSING
 
 
 class _Answer(asyncio.DatagramProtocol):
@@ -31,8 +31,8 @@ class _Answer(asyncio.DatagramProtocol):
 class UdpRunner:
     """Sends one datagram and waits for an answer until the check's timeout."""
 
-    def __init__(self, address: str, body: str) -> None:
-        self._address, self._body = address, body.encode()
+    def __init__(self, definition: CheckDefinition) -> None:
+        self._address, self._body = str(definition.plugin_settings["udp"]), definition.body.encode()
         self._is_sent = False
 
     async def run(self) -> CheckResult:
@@ -60,10 +60,6 @@ class UdpRunner:
         return CheckResult(PASSING, f"UDP connect {self._address}: Success")
 
 
-def create(definition: CheckDefinition) -> UdpRunner:
-    return UdpRunner(str(definition.plugin_settings["udp"]), definition.body)
-
-
 CHECK_TYPE = CheckType(
-    key="udp", type_name="udp", create=create, fields=(CheckField("udp"), CheckField("body"))
+    key="udp", type_name="udp", create=UdpRunner, fields=(CheckField("udp"), CheckField("body"))
 )

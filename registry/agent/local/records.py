@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from registry.agent.checks.base import CRITICAL
 from registry.agent.clock import ScheduledCall
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.hooks import CheckRunner
+from registry.values.catalog import CRITICAL
 
 #: The source of a record.
 FROM_API, FROM_FILE = "api", "file"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from registry.agent.checks.base import CRITICAL, CheckContext, NeedsContext
+from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.scheduler import CheckScheduler, run_check
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup, pause
@@ -38,6 +38,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, RegistryError, Rejected
 from registry.hooks import CheckResult
 from registry.state.topics import TopicHub, Waiter
+from registry.values.catalog import CRITICAL
 from registry.values.durations import SECOND
 from registry.values.quote import quote
 
@@ -440,7 +441,7 @@ class LocalState:
                 )
             )
         if isinstance(runner, TtlRunner):
-            runner.remember(check.output)
+            runner.last_output = check.output
 
         def report(result: CheckResult) -> None:
             # The check may have been replaced or removed during the run.

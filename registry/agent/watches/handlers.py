@@ -7,7 +7,7 @@ import logging
 import os
 from typing import Any
 
-from registry.agent.http_clients import HttpClients, reason_of
+from registry.agent.http_clients import HttpClients, reason_of, send
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
 from registry.config.definitions import WATCH_PARAMETERS, WatchDefinition
@@ -84,13 +84,8 @@ class HttpHandler:
         request = httpx.Request(
             definition.http_method, definition.http_path, headers=headers, content=data
         )
-        response = await client.send(request, stream=True)
         output = OutputTail(OUTPUT_BYTES_MAX)
-        try:
-            async for chunk in response.aiter_bytes():
-                output.write(chunk)
-        finally:
-            await response.aclose()
+        response = await send(client, request, output)
         path, status = definition.http_path, response.status_code
         if not response.is_success:
             logger.error("watch HTTP handler failed: path=%s status=%d", path, status)

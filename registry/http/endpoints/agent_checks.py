@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.agent.checks.base import CRITICAL, PASSING, STATUSES, WARNING
 from registry.agent.local.records import LocalCheck
 from registry.config.definition_reader import read_check
-from registry.config.definition_rules import validate_check
+from registry.config.definition_rules import STATUSES, validate_check
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -24,6 +23,7 @@ from registry.http.options import FILTER, argument, json_body, shows
 from registry.http.params import refuse_namespace
 from registry.http.shapes.catalog_views import CheckView
 from registry.http.shapes.definition_schemas import check_schema
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 routes = Routes()
 

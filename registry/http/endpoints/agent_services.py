@@ -16,7 +16,6 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.agent.checks.base import CRITICAL, PASSING, WARNING
 from registry.agent.local.maintenance import is_maintenance_id
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
@@ -56,6 +55,7 @@ from registry.http.shapes.catalog_views import (
 from registry.http.shapes.definition_schemas import service_schema
 from registry.http.shapes.mesh_settings import proxy_view
 from registry.http.shapes.views import View
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.watch_views import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.

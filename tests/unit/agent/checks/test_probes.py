@@ -96,7 +96,7 @@ async def target() -> AsyncIterator[Target]:
 
 def http_runner(clients: HttpClients, url: str, **fields: object) -> http.HttpRunner:
     definition = CheckDefinition(id="c", http=url, interval_ns=SECOND, **fields)  # type: ignore[arg-type]
-    runner = http.create(definition)
+    runner = http.HttpRunner(definition)
     runner.bind(
         CheckContext("c", "n1", 4096, make_local(ManualClock()), None, LoopClock(), clients)
     )
@@ -285,7 +285,7 @@ async def test_new_certificates_apply_to_all_connections(clients: HttpClients) -
 
 async def test_tcp(target: Target) -> None:
     definition = CheckDefinition(id="c", tcp=target.address)
-    assert await tcp.create(definition).run() == CheckResult(
+    assert await tcp.TcpRunner(definition).run() == CheckResult(
         "passing", f"TCP connect {target.address}: Success"
     )
 
@@ -303,12 +303,12 @@ async def test_tcp(target: Target) -> None:
     ],
 )
 async def test_tcp_failures(address: str, text: str) -> None:
-    result = await tcp.create(CheckDefinition(id="c", tcp=address)).run()
+    result = await tcp.TcpRunner(CheckDefinition(id="c", tcp=address)).run()
     assert result == CheckResult("critical", text)
 
 
 async def test_tcp_timeout_text() -> None:
-    runner = tcp.create(CheckDefinition(id="c", tcp="192.0.2.1:80"))
+    runner = tcp.TcpRunner(CheckDefinition(id="c", tcp="192.0.2.1:80"))
     assert runner.timed_out(SECOND).output == "dial tcp 192.0.2.1:80: i/o timeout"
 
 
@@ -351,7 +351,7 @@ async def test_grpc(service: str, result: CheckResult) -> None:
     server.start()
     try:
         address = f"127.0.0.1:{port}{service}"
-        runner = grpc_check.create(CheckDefinition(id="c", grpc=address))
+        runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=address))
         found = await run_once(runner, "c", 10 * SECOND)
         assert found == CheckResult(result.status, result.output.format(address))
     finally:
@@ -359,7 +359,7 @@ async def test_grpc(service: str, result: CheckResult) -> None:
 
 
 async def test_grpc_without_a_server() -> None:
-    runner = grpc_check.create(CheckDefinition(id="c", grpc=CLOSED))
+    runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=CLOSED))
     result = await run_once(runner, "c", 10 * SECOND)
     assert result.status == "critical"
     assert result.output.startswith("rpc error: code = Unavailable")
@@ -374,9 +374,11 @@ async def test_grpc_with_tls(tmp_path: Path) -> None:
     try:
         address = f"127.0.0.1:{port}"
         strict = CheckDefinition(id="c", grpc=address, grpc_use_tls=True)
-        assert (await run_once(grpc_check.create(strict), "c", 10 * SECOND)).status == "critical"
+        assert (
+            await run_once(grpc_check.GrpcRunner(strict), "c", 10 * SECOND)
+        ).status == "critical"
         trusting = CheckDefinition(id="c", grpc=address, grpc_use_tls=True, tls_skip_verify=True)
-        found = await run_once(grpc_check.create(trusting), "c", 10 * SECOND)
+        found = await run_once(grpc_check.GrpcRunner(trusting), "c", 10 * SECOND)
         assert found == CheckResult("passing", f"gRPC check {address}: success")
     finally:
         server.stop(None).wait()

@@ -29,7 +29,7 @@ def shell(text: str) -> CheckDefinition:
 
 
 async def run(text: str, timeout_ns: int = 10 * SECOND) -> CheckResult:
-    return await run_once(script.create(shell(text)), "s", timeout_ns)
+    return await run_once(script.ScriptRunner(shell(text)), "s", timeout_ns)
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ async def test_long_output_keeps_its_end() -> None:
     ],
 )
 async def test_a_program_that_cannot_be_started(program: str, text: str) -> None:
-    runner = script.create(CheckDefinition(id="s", args=(program,)))
+    runner = script.ScriptRunner(CheckDefinition(id="s", args=(program,)))
     assert await runner.run() == CheckResult("critical", text)
 
 
@@ -99,7 +99,7 @@ async def test_timeout_kills_the_whole_process_group(tmp_path: Path) -> None:
 
 async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
     pid_file = tmp_path / "pid"
-    runner = script.create(shell(f"echo $$ > {pid_file}; exec sleep 30"))
+    runner = script.ScriptRunner(shell(f"echo $$ > {pid_file}; exec sleep 30"))
     async with asyncio.TaskGroup() as group:
         task = group.create_task(runner.run())
         await until(lambda: pid_file.exists() and bool(pid_file.read_text().strip()))
@@ -125,7 +125,7 @@ async def test_the_loop_is_not_blocked_by_a_script() -> None:
 
 
 async def test_no_shell_is_involved() -> None:
-    runner = script.create(
+    runner = script.ScriptRunner(
         CheckDefinition(id="s", args=("echo", "$HOME;", "*"), output_max_size=99)
     )
     assert (await runner.run()).output == "$HOME; *\n"
@@ -149,7 +149,7 @@ async def test_no_file_descriptor_leaks() -> None:
 
 async def test_docker_without_its_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nonexistent")
-    runner = docker.create(CheckDefinition(id="d", docker_container_id="web", args=("true",)))
+    runner = docker.DockerRunner(CheckDefinition(id="d", docker_container_id="web", args=("true",)))
     result = await runner.run()
     assert result.status == "critical"
     assert "docker command line client" in result.output
@@ -166,11 +166,11 @@ async def test_docker_runs_the_arguments_in_the_container(
     several = CheckDefinition(
         id="d", docker_container_id="web", args=("curl", "-s"), output_max_size=99
     )
-    assert await docker.create(several).run() == CheckResult("warning", "exec web curl -s\n")
+    assert await docker.DockerRunner(several).run() == CheckResult("warning", "exec web curl -s\n")
     one = CheckDefinition(
         id="d", docker_container_id="web", args=("a b",), shell="/bin/bash", output_max_size=99
     )
-    assert (await docker.create(one).run()).output == "exec web /bin/bash -c a b\n"
+    assert (await docker.DockerRunner(one).run()).output == "exec web /bin/bash -c a b\n"
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ async def test_docker_cannot_reach_the_container(
     definition = CheckDefinition(
         id="d", docker_container_id="web", args=("true",), output_max_size=99
     )
-    assert await docker.create(definition).run() == CheckResult(state, f"{output}\n")
+    assert await docker.DockerRunner(definition).run() == CheckResult(state, f"{output}\n")
 
 
 def is_running(pid: int) -> bool:
