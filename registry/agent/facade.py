@@ -108,16 +108,6 @@ class Datacenters(Protocol):
         ...
 
 
-class NoDatacenters:
-    """`Datacenters` for an agent that knows only its own datacenter."""
-
-    def path(self, name: str) -> Backend | None:
-        return None
-
-    async def known(self) -> list[DatacenterServers]:
-        return []
-
-
 class Events(Protocol):
     """User events of this agent: the last 256, newest last."""
 
@@ -146,6 +136,7 @@ class AgentFacade:
     backend: Backend
     local: LocalState
     membership: Membership
+    datacenters: Datacenters
     plugins: Plugins
     #: For PUT /v1/agent/reload, SIGHUP and changed files. Returns a report or raises `ConfigError`.
     reload: Callable[[], Awaitable[ReloadReport]]
@@ -157,7 +148,6 @@ class AgentFacade:
     events: Events = field(default_factory=LocalEvents)
     #: Live view of the agent's log, for `/v1/agent/monitor`.
     log_tap: LogTap = field(default_factory=LogTap)
-    datacenters: Datacenters = field(default_factory=NoDatacenters)
     #: Changes in the files that need a restart: names of keys, and `plugin NAME`.
     pending_restart: tuple[str, ...] = ()
     #: The methods of the backend that nearly every request uses.

@@ -23,11 +23,8 @@ def node_id(data_dir: Path | None, configured: str = "") -> str:
     `StorageError` if the file cannot be used.
     """
     chosen = _parse_id(configured, "node_id") if configured else ""
-    if data_dir is None:
-        return chosen or str(uuid.uuid4())
-    path = data_dir / FILE_NAME
-    if not chosen and (stored := _read(path)):
-        return _parse_id(stored, str(path))
+    if data_dir is not None and not chosen and (stored := _read(data_dir / FILE_NAME)):
+        return _parse_id(stored, str(data_dir / FILE_NAME))
     return _store(data_dir, chosen or str(uuid.uuid4()))
 
 
@@ -47,15 +44,13 @@ def server_id(stored: str, data_dir: Path | None, configured: str = "") -> str:
             "from the configuration, or give this server an empty data directory",
             field="node_id",
         )
-    found = stored or chosen or str(uuid.uuid4())
-    return found if data_dir is None else _store(data_dir, found)
+    return _store(data_dir, stored or chosen or str(uuid.uuid4()))
 
 
-def _store(data_dir: Path, chosen: str) -> str:
+def _store(data_dir: Path | None, chosen: str) -> str:
     """Write `chosen` to the file if it differs, and return it."""
-    path = data_dir / FILE_NAME
-    if _read(path) != chosen:
-        _write(path, chosen)
+    if data_dir is not None and _read(data_dir / FILE_NAME) != chosen:
+        _write(data_dir / FILE_NAME, chosen)
     return chosen
 
 

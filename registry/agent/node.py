@@ -17,6 +17,7 @@ import json
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TextIO
 
@@ -38,12 +39,14 @@ from registry.agent.reloading import Reloader
 from registry.agent.remote_exec import RemoteExec
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.telemetry.sinks import MetricsFeed
+from registry.agent.telemetry.sinks import feed
 from registry.agent.watches.runner import Render, Watches
 from registry.errors import RegistryError, StorageError
+from registry.hooks import MetricsSink
 from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
 from registry.server.change_feed import RowView
+from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
 from registry.tasks import task_group
 from registry.values.durations import SECOND
@@ -97,7 +100,7 @@ class AgentNode:
         self._stopping = asyncio.Event()
         self._leaving = False
         self._left = asyncio.Event()
-        self._reload_wanted = asyncio.Event()
+        self.reload_wanted = asyncio.Event()
         self._failing = asyncio.Event()
         #: The failure that stops the agent, if any.
         self.failure: Exception | None = None
@@ -108,7 +111,8 @@ class AgentNode:
         #: Set once the agent serves requests.
         self.running = asyncio.Event()
         self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
-        _make_directory(self.data_dir)
+        if self.data_dir is not None:
+            _make_directory(self.data_dir)
         self._store: Store | None = None
         if config.server:
             self._store = open_store(config, self.data_dir, plugins)
@@ -130,9 +134,6 @@ class AgentNode:
         """Write the metrics of the last interval as JSON (on SIGUSR1)."""
         print(json.dumps(self._metrics.summary(), indent=2), file=out, flush=True)
 
-    def request_reload(self) -> None:
-        self._reload_wanted.set()
-
     async def run(self) -> None:
         """Run until `stop`. Raises `ConfigError` or `StorageError` if the agent fails."""
         role = self._role()
@@ -143,7 +144,7 @@ class AgentNode:
                     group.create_task(self._end_on_failure()),
                 ]
                 async with self._agent(role) as reloader:
-                    reloading = group.create_task(reloader.run(self._reload_wanted))
+                    reloading = group.create_task(reloader.run(self.reload_wanted))
                     self.running.set()
                     await self._stopping.wait()
                     # Cancelled first: the thread that watches the files takes up to 50 ms to end,
@@ -244,7 +245,8 @@ class AgentNode:
         )
         watches = Watches(facade, self._front_ends.render_watch)
         faces = [make(facade) for make in self._front_ends.makers]
-        metrics_feed = MetricsFeed(self._metrics, self.plugins.metrics_sinks())
+        metrics_feed = StandingTasks(partial(feed, self._metrics))
+        metrics_feed.replace(self._metrics_sinks())
 
         def on_config() -> None:
             role.configure(facade)
@@ -253,7 +255,7 @@ class AgentNode:
 
         def on_plugins() -> None:
             role.use_plugins(self.plugins)
-            metrics_feed.replace(self.plugins.metrics_sinks())
+            metrics_feed.replace(self._metrics_sinks())
             facade.wants_origin = self._wants_origin()
             on_config()
 
@@ -300,6 +302,9 @@ class AgentNode:
                 await face.stop()
             pools.close()
             self.plugins.close()
+
+    def _metrics_sinks(self) -> dict[str, MetricsSink]:
+        return {sink.name: sink for sink in self.plugins.metrics_sinks()}
 
     def _wants_origin(self) -> bool:
         return any(sink.wants_origin for sink in self.plugins.change_sinks())
@@ -350,9 +355,7 @@ class AgentNode:
         await self._left.wait()
 
 
-def _make_directory(data_dir: Path | None) -> None:
-    if data_dir is None:
-        return
+def _make_directory(data_dir: Path) -> None:
     try:
         data_dir.mkdir(parents=True, exist_ok=True)
     except OSError as problem:

@@ -44,7 +44,6 @@ async def run_process(
     """
     with _pipe_into(output) as (write_fd, ended):
         process = await _start(args, write_fd, bool(stdin), environment)
-        os.close(write_fd)
         try:
             if process.stdin is not None:
                 await _feed(process.stdin, stdin)
@@ -71,11 +70,9 @@ async def _start(
             start_new_session=True,
         )
     except (OSError, ValueError) as problem:
-        os.close(write_fd)
         raise CannotStart(_start_text(args[0], problem)) from problem
-    except BaseException:
-        os.close(write_fd)
-        raise
+    finally:
+        os.close(write_fd)  # the child has its own copy
 
 
 def _start_text(program: str, problem: Exception) -> str:

@@ -15,7 +15,7 @@ import os
 import tempfile
 from base64 import b64decode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import msgspec
 
@@ -79,11 +79,9 @@ class Output:
 
     async def piece(self) -> bytes | None:
         """Return the next piece, b"" if there was no output for a while, or None at the end."""
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(PIECE_SECONDS):
                 await self._enough.wait()
-        except TimeoutError:
-            pass
         piece = bytes(self._pending[:PIECE_BYTES_MAX])
         del self._pending[:PIECE_BYTES_MAX]
         if len(self._pending) < PIECE_BYTES_MAX and not self._over:
@@ -106,11 +104,11 @@ class RemoteExec:
                 events = self._agent.events.list(EVENT)
                 for event in events:
                     if event.id not in seen:
-                        group.create_task(self._take(event))
+                        group.create_task(self._try_job(event))
                 seen = {event.id for event in events}
                 await self._agent.events.wait(WAIT_SECONDS)
 
-    async def _take(self, event: AgentEvent) -> None:
+    async def _try_job(self, event: AgentEvent) -> None:
         """Run one job. Catches all errors, so that a failed job affects neither others nor the
         agent."""
         try:
@@ -140,12 +138,8 @@ class RemoteExec:
         """Read the job. The read is consistent, because another server may not have the new key
         yet."""
         options = ReadOptions(datacenter=self._agent.datacenter, mode="consistent")
-        found = await self._agent.read(KvGet(key=key.encode()), options)
-        return (
-            None
-            if found.value is None
-            else msgspec.json.decode(found.value.value, type=RemoteCommand)
-        )
+        entry = (await self._agent.read(KvGet(key=key.encode()), options)).value
+        return None if entry is None else msgspec.json.decode(entry.value, type=RemoteCommand)
 
     async def _publish(self, session: str, own: str, output: Output, heartbeat_s: float) -> None:
         """Write output as it arrives. Empty pieces at intervals show that the job is still

@@ -165,7 +165,7 @@ class ServerRole(AgentRole):
         self._config = config
         self._store = store
         try:
-            self.server = _make_server(config, node_id, data_dir, self._store, plugins, show_record)
+            self.server = _make_server(config, node_id, data_dir, store, plugins, show_record)
         except BaseException:
             self._store.close()
             raise

@@ -20,7 +20,7 @@ from typing import Any
 from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
-from registry.agent.telemetry.metrics import Timer
+from registry.agent.telemetry.metrics import Meter
 from registry.http import params
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import ApiRequest, ApiResponse, HttpError, decode_path, text_response
@@ -118,7 +118,7 @@ class RequestPipeline:
         self._shared = SharedReads()
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
-        self._timers: dict[tuple[str, str], Timer] = {}
+        self._timers: dict[tuple[str, str], Meter] = {}
         self.configure(agent)
 
     def install(self, router: Router, middleware: PluginMiddleware | None = None) -> None:
@@ -285,7 +285,7 @@ class RequestPipeline:
         if not any(mapped in network for network in self._writers):
             raise HttpError(403, RESTRICTED)
 
-    def _timer(self, request: ApiRequest) -> Timer:
+    def _timer(self, request: ApiRequest) -> Meter:
         key = (request.method, request.pattern)
         timer = self._timers.get(key)
         if timer is None:

@@ -14,6 +14,7 @@ from registry.http.listening import HttpAddress
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import Deadlines
 from registry.http.server import HttpServer
+from registry.server.rpc.calls import DatacenterServers
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -56,6 +57,16 @@ class OneMember:
         return []
 
 
+class NoDatacenters:
+    """`Datacenters` for an agent that knows only its own datacenter."""
+
+    def path(self, name: str) -> Backend | None:
+        return None
+
+    async def known(self) -> list[DatacenterServers]:
+        return []
+
+
 async def _nothing() -> None:
     """Leave without effect."""
 
@@ -81,6 +92,7 @@ def make_facade(
         backend=backend or InstantBackend(),
         local=local,
         membership=more.pop("membership", None) or OneMember(),
+        datacenters=more.pop("datacenters", None) or NoDatacenters(),
         plugins=cast("Any", plugins),
         reload=more.pop("reload", _nothing_changed),
         leave=more.pop("leave", _nothing),

@@ -18,7 +18,6 @@ import logging.handlers
 import os
 import re
 import sys
-import threading
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
@@ -70,12 +69,8 @@ def module_of(logger: str) -> str:
     return MODULES[known] + logger[len(known) :]
 
 
-def _local_time(record: logging.LogRecord) -> datetime:
-    return datetime.fromtimestamp(record.created).astimezone()
-
-
-def _format_time(moment: datetime, precision: str) -> str:
-    text = moment.isoformat(timespec=precision)
+def _format_time(record: logging.LogRecord, precision: str) -> str:
+    text = datetime.fromtimestamp(record.created).astimezone().isoformat(timespec=precision)
     return text[:-6] + "Z" if text.endswith("+00:00") else text
 
 
@@ -84,7 +79,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVEL_NAMES.get(record.levelname, record.levelname)
-        stamp = _format_time(_local_time(record), "milliseconds")
+        stamp = _format_time(record, "milliseconds")
         module = module_of(record.name)
         line = f"    {stamp} {f'[{level}]':<7} {module}: {record.getMessage()}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
@@ -99,7 +94,7 @@ class JsonFormatter(logging.Formatter):
             "@level": _LEVEL_NAMES.get(record.levelname, record.levelname).lower(),
             "@message": message,
             "@module": module_of(record.name),
-            "@timestamp": _format_time(_local_time(record), "microseconds"),
+            "@timestamp": _format_time(record, "microseconds"),
             **fields,
         }
         if record.exc_info:
@@ -196,7 +191,7 @@ def log_path(log_file: str) -> Path:
     return path if path.suffix else path.with_name(path.name + ".log")
 
 
-class LogTap(logging.Handler):
+class LogTap:
     """Live views of the log. Costs nothing while there are none.
 
     If `configure` was not called, the agent runs inside a program with its own logging. A live view
@@ -204,78 +199,53 @@ class LogTap(logging.Handler):
     """
 
     def __init__(self) -> None:
-        super().__init__()
-        self._watchers: list[Watcher] = []
-        self._configured: int | None = None
+        #: The level that the agent logs at; None if a program around it sets the levels.
+        self.level: int | None = None
         self._level_before = logging.NOTSET
-        self._lock_watchers = threading.Lock()
+        self._views: list[LiveLog] = []
 
-    @property
-    def is_configured(self) -> bool:
-        """Whether the agent sets the log levels, not a program around it."""
-        return self._configured is not None
-
-    def emit(self, record: logging.LogRecord) -> None:
-        with self._lock_watchers:
-            watchers = list(self._watchers)
-        for watcher in watchers:
-            watcher.offer(record)
-
-    def configured_level(self, level: int) -> None:
-        """Set the level that the agent logs at; live views may show more."""
-        self._configured = level
-        self._set_level()
-
-    def _set_level(self) -> None:
-        root = logging.getLogger(ROOT)
-        with self._lock_watchers:
-            levels = [watcher.level for watcher in self._watchers]
-        idle = self._level_before if self._configured is None else self._configured
-        root.setLevel(min([idle or logging.getLogger().level, *levels]) if levels else idle)
+    def update_level(self) -> None:
+        """Make the logger pass what the agent logs, and what any live view shows."""
+        idle = self._level_before if self.level is None else self.level
+        levels = [view.level for view in self._views]
+        lowest = min(idle or logging.getLogger().level, *levels) if levels else idle
+        logging.getLogger(ROOT).setLevel(lowest)
 
     @contextlib.contextmanager
-    def watch(self, level: int, *, as_json: bool = False) -> Iterator[Watcher]:
+    def watch(self, level: int, *, as_json: bool = False) -> Iterator[LiveLog]:
         """Open a live view of lines from now on, of this level and above."""
-        watcher = Watcher(level, formatter(as_json=as_json), asyncio.get_running_loop())
-        root = logging.getLogger(ROOT)
-        with self._lock_watchers:
-            if not self._watchers:
-                self._level_before = root.level
-            self._watchers.append(watcher)
-        if self not in root.handlers:
-            root.addHandler(self)
-        self._set_level()
+        view, root = LiveLog(level), logging.getLogger(ROOT)
+        view.setFormatter(formatter(as_json=as_json))
+        if not self._views:
+            self._level_before = root.level
+        self._views.append(view)
+        root.addHandler(view)
+        self.update_level()
         try:
-            yield watcher
+            yield view
         finally:
-            with self._lock_watchers:
-                self._watchers.remove(watcher)
-                idle = not self._watchers
-            if idle:
-                root.removeHandler(self)
-            self._set_level()
+            self._views.remove(view)
+            # A new list, because another thread may be logging to the handlers in the old one.
+            root.handlers = [each for each in root.handlers if each is not view]
+            self.update_level()
 
 
-class Watcher:
+class LiveLog(logging.Handler):
     """One live view of the log."""
 
-    def __init__(
-        self, level: int, formatter: logging.Formatter, loop: asyncio.AbstractEventLoop
-    ) -> None:
-        self.level = level
+    def __init__(self, level: int) -> None:
+        super().__init__(level)
         self.dropped = 0
-        self._formatter, self._loop = formatter, loop
+        self._loop = asyncio.get_running_loop()
         self._lines: deque[str] = deque()
         self._arrived = asyncio.Event()
 
-    def offer(self, record: logging.LogRecord) -> None:
+    def emit(self, record: logging.LogRecord) -> None:
         """Add a record. Called in the thread that logs."""
-        if record.levelno < self.level:
-            return
         if len(self._lines) >= TAP_LINES_MAX:
             self._lines.popleft()
             self.dropped += 1
-        self._lines.append(self._formatter.format(record))
+        self._lines.append(self.format(record))
         with contextlib.suppress(RuntimeError):  # the loop is closed, so the view is, too
             self._loop.call_soon_threadsafe(self._arrived.set)
 
@@ -291,7 +261,7 @@ class Watcher:
                 yield f"Monitor dropped {lost} logs during monitor request\n"
 
 
-def configure(config: AgentConfig, tap: LogTap | None = None) -> None:
+def configure(config: AgentConfig, tap: LogTap) -> None:
     """Set up logging according to the configuration, and replace earlier handlers.
 
     Raises `ConfigError` if a level, file or facility cannot be used.
@@ -307,18 +277,15 @@ def configure(config: AgentConfig, tap: LogTap | None = None) -> None:
         handlers.append(syslog_handler(config))
     root = logging.getLogger(ROOT)
     for old in list(root.handlers):
-        if not isinstance(old, LogTap):
+        if not isinstance(old, LiveLog):
             root.removeHandler(old)
             old.close()
     for handler in handlers:
-        handler.setLevel(level)
         handler.setFormatter(formatter(as_json=config.log_json))
         root.addHandler(handler)
     root.propagate = False
-    if tap is None:
-        root.setLevel(level)
-    else:
-        tap.configured_level(level)
+    tap.level = level
+    set_level(level, tap)
 
 
 def set_level(level: int, tap: LogTap) -> None:
@@ -326,12 +293,13 @@ def set_level(level: int, tap: LogTap) -> None:
 
     Does nothing if `configure` was not called.
     """
-    if not tap.is_configured:
+    if tap.level is None:
         return
     for handler in logging.getLogger(ROOT).handlers:
-        if not isinstance(handler, LogTap):
+        if not isinstance(handler, LiveLog):
             handler.setLevel(level)
-    tap.configured_level(level)
+    tap.level = level
+    tap.update_level()
 
 
 def _file_handler(config: AgentConfig) -> logging.Handler:

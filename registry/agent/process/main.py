@@ -25,13 +25,15 @@ from registry.agent.process.ending import (
     Ending,
     exit_reason,
 )
-from registry.agent.process.signals import SignalThread
+from registry.agent.process.signals import handle_signals
 from registry.agent.process.startup import AgentStartup
 from registry.background import SWITCH_INTERVAL_S
 from registry.errors import RegistryError, StorageError
 from registry.tasks import task_group
 
 logger = logging.getLogger("registry.agent")
+
+_HANGS = "something hangs, perhaps the disk"
 
 
 def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
@@ -48,7 +50,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
         logger.warning("%s", warning)
     ending = Ending(loaded.config.pid_file)
     node.on_failure = ending.failed
-    node.on_closing = lambda: ending.exit_after(CLOSING_S, "something hangs, perhaps the disk")
+    node.on_closing = lambda: ending.exit_after(CLOSING_S, _HANGS)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     # Loaded modules are never freed, and scanning them would take the garbage collector 60 ms per
     # run.
@@ -69,8 +71,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
 
 
 async def _serve(node: AgentNode, ending: Ending) -> None:
-    handlers = _signals(node, ending, asyncio.get_running_loop())
-    SignalThread(handlers, lambda number: handlers[number]())
+    handle_signals(_signals(node, ending, asyncio.get_running_loop()))
     async with task_group() as group:
         announcing = group.create_task(_announce(node))
         try:
@@ -101,24 +102,16 @@ def _signals(
         caught = True
 
         def stop() -> None:
-            ending.exit_after(
-                LEAVING_S if leave else STOPPING_S, "something hangs, perhaps the disk"
-            )
+            ending.exit_after(LEAVING_S if leave else STOPPING_S, _HANGS)
             node.stop(reason, leave=leave)
 
         ending.exit_after(REACTION_S, "its event loop hangs, perhaps because of the disk")
         loop.call_soon_threadsafe(stop)
 
-    def interrupt() -> None:
-        end("interrupt", leave=not config.skip_leave_on_interrupt)
-
-    def terminate() -> None:
-        end("terminated", leave=config.leave_on_terminate)
-
     return {
-        signal.SIGINT: interrupt,
-        signal.SIGTERM: terminate,
-        signal.SIGHUP: lambda: loop.call_soon_threadsafe(node.request_reload),
+        signal.SIGINT: lambda: end("interrupt", leave=not config.skip_leave_on_interrupt),
+        signal.SIGTERM: lambda: end("terminated", leave=config.leave_on_terminate),
+        signal.SIGHUP: lambda: loop.call_soon_threadsafe(node.reload_wanted.set),
         signal.SIGUSR1: lambda: loop.call_soon_threadsafe(node.dump_metrics, sys.stderr),
     }
 

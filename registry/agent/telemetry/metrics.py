@@ -1,7 +1,7 @@
 """Metrics of this agent: gauges, counters and timers, in intervals of 10 seconds.
 
 Intervals are kept for a minute (compatibility.md, section 7). Names are given without a prefix:
-`Metrics` adds `consul.`, and the host name for gauges unless that is disabled. Keep a `Timer` for
+`Metrics` adds `consul.`, and the host name for gauges unless that is disabled. Keep a `Meter` for
 frequent values: after the lookup each value costs only a few additions.
 """
 
@@ -11,16 +11,14 @@ import copy
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from registry.config.values import AgentConfig
+from operator import attrgetter
+from typing import Any
 
 from registry.agent.telemetry import runtime as runtime_metrics
+from registry.config.values import AgentConfig
 
 INTERVAL_S = 10
 INTERVALS_KEPT = 6
@@ -81,28 +79,30 @@ class Aggregate:
         return math.sqrt(max(0.0, spread) / (self.count * (self.count - 1)))
 
 
+_Table = dict[Series, Aggregate]
+
+
 @dataclass(slots=True)
 class Interval:
     """All values of one interval."""
 
     start_s: int
     gauges: dict[Series, float] = field(default_factory=dict)
-    counters: dict[Series, Aggregate] = field(default_factory=dict)
-    samples: dict[Series, Aggregate] = field(default_factory=dict)
+    counters: _Table = field(default_factory=dict)
+    samples: _Table = field(default_factory=dict)
 
 
-class _Handle:
+class Meter:
     """A handle for one series; looks the series up once per interval."""
 
-    __slots__ = ("_aggregate", "_interval", "_metrics", "_series")
+    __slots__ = ("_aggregate", "_interval", "_metrics", "_series", "_table")
 
-    def __init__(self, metrics: Metrics, series: Series) -> None:
-        self._metrics, self._series = metrics, series
+    def __init__(
+        self, metrics: Metrics, series: Series, table: Callable[[Interval], _Table]
+    ) -> None:
+        self._metrics, self._series, self._table = metrics, series, table
         self._interval: Interval | None = None
         self._aggregate = Aggregate()
-
-    def _table(self, interval: Interval) -> dict[Series, Aggregate]:
-        raise NotImplementedError
 
     def add(self, value: float) -> None:
         interval = self._metrics.current()
@@ -112,24 +112,6 @@ class _Handle:
             table = self._table(interval) if wanted else {}
             self._aggregate = table.setdefault(self._series, Aggregate())
         self._aggregate.add(value)
-
-
-class Timer(_Handle):
-    """Measures durations in milliseconds."""
-
-    __slots__ = ()
-
-    def _table(self, interval: Interval) -> dict[Series, Aggregate]:
-        return interval.samples
-
-
-class Counter(_Handle):
-    """Counts frequent events."""
-
-    __slots__ = ()
-
-    def _table(self, interval: Interval) -> dict[Series, Aggregate]:
-        return interval.counters
 
 
 class Metrics:
@@ -154,8 +136,8 @@ class Metrics:
         #: Called before metrics are read, to set gauges that are only computed then.
         self.collectors: list[Callable[[Metrics], None]] = [_runtime_gauges]
         self._gauges: dict[Series, float] = {}
-        self._counted: dict[Series, Aggregate] = {}
-        self._sampled: dict[Series, Aggregate] = {}
+        self._counted: _Table = {}
+        self._sampled: _Table = {}
 
     @classmethod
     def from_config(cls, config: AgentConfig) -> Metrics:
@@ -189,22 +171,17 @@ class Metrics:
 
     def _open(self, start_s: int) -> None:
         if self._intervals:
-            self._fold(self._intervals[-1])
+            # Add the closed interval to the totals since the start, which Prometheus reads.
+            self._merge(self._intervals[-1].counters, self._counted)
+            self._merge(self._intervals[-1].samples, self._sampled)
         self._intervals.append(Interval(start_s))
         self._next_s = start_s + INTERVAL_S
 
-    def _fold(self, interval: Interval) -> None:
-        """Add a closed interval to the totals since the start, which Prometheus reads."""
-        self._merge(interval.counters, self._counted)
-        self._merge(interval.samples, self._sampled)
-
-    def _merge(self, table: dict[Series, Aggregate], totals: dict[Series, Aggregate]) -> None:
+    def _merge(self, table: _Table, totals: _Table) -> None:
         for series, aggregate in table.items():
             totals.setdefault(series, Aggregate()).merge(aggregate)
 
-    def cumulative(
-        self,
-    ) -> tuple[dict[Series, float], dict[Series, Aggregate], dict[Series, Aggregate]]:
+    def cumulative(self) -> tuple[dict[Series, float], _Table, _Table]:
         """Return the latest gauges, and counters and samples since the start.
 
         The recent values are those of the current interval and the one before it.
@@ -231,22 +208,13 @@ class Metrics:
         if self.is_wanted(series[0]):
             self.current().counters.setdefault(series, Aggregate()).add(amount)
 
-    def timer(self, name: str, **labels: str) -> Timer:
+    def timer(self, name: str, **labels: str) -> Meter:
         """Return a handle for one series of milliseconds; keep it for frequent use."""
-        return Timer(self, self._series(name, labels))
+        return Meter(self, self._series(name, labels), attrgetter("samples"))
 
-    def counter(self, name: str, **labels: str) -> Counter:
+    def counter(self, name: str, **labels: str) -> Meter:
         """Return a handle for one counter; keep it for frequent use."""
-        return Counter(self, self._series(name, labels))
-
-    @contextmanager
-    def measure(self, name: str, **labels: str) -> Iterator[None]:
-        """Measure the time of a block, even if it raises."""
-        started = time.perf_counter_ns()
-        try:
-            yield
-        finally:
-            self.timer(name, **labels).add((time.perf_counter_ns() - started) / 1_000_000)
+        return Meter(self, self._series(name, labels), attrgetter("counters"))
 
     def _series(self, name: str, labels: dict[str, str]) -> Series:
         return f"{self._prefix}.{name}" if self._prefix else name, tuple(sorted(labels.items()))
@@ -256,15 +224,11 @@ class Metrics:
         for collector in self.collectors:
             collector(self)
 
-    def latest(self) -> Interval:
-        """Return the last closed interval, or the open one if there is no other."""
+    def summary(self) -> dict[str, Any]:
+        """Return the body of `/v1/agent/metrics`: the last closed interval, else the open one."""
         self.collect()
         current = self.current()
-        return self._intervals[-2] if len(self._intervals) > 1 else current
-
-    def summary(self) -> dict[str, Any]:
-        """Return the body of `/v1/agent/metrics`."""
-        interval = self.latest()
+        interval = self._intervals[-2] if len(self._intervals) > 1 else current
         return {
             "Timestamp": _stamp(interval.start_s),
             "Gauges": [
@@ -272,18 +236,14 @@ class Metrics:
                 for (name, labels), value in sorted(self._gauges.items())
             ],
             "Points": [],
-            "Counters": [_row(item) for item in sorted(interval.counters.items(), key=_by_series)],
-            "Samples": [_row(item) for item in sorted(interval.samples.items(), key=_by_series)],
+            "Counters": [_row(item) for item in sorted(interval.counters.items())],
+            "Samples": [_row(item) for item in sorted(interval.samples.items())],
         }
 
 
 def _runtime_gauges(metrics: Metrics) -> None:
     for name, value in runtime_metrics.measure().items():
         metrics.gauge(f"runtime.{name}", value)
-
-
-def _by_series(item: tuple[Series, Aggregate]) -> Series:
-    return item[0]
 
 
 def _row(item: tuple[Series, Aggregate]) -> dict[str, Any]:

@@ -62,13 +62,8 @@ def _by_name(table: dict[Series, T]) -> list[tuple[str, list[tuple[MetricLabels,
 
 
 def _labels(labels: MetricLabels) -> str:
-    if not labels:
-        return ""
-    return (
-        "{"
-        + ",".join(f'{_FORBIDDEN.sub("_", name)}="{_value(text)}"' for name, text in labels)
-        + "}"
-    )
+    pairs = ",".join(f'{_FORBIDDEN.sub("_", name)}="{_value(text)}"' for name, text in labels)
+    return "{" + pairs + "}" if pairs else ""
 
 
 def _value(text: str) -> str:

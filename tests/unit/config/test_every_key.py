@@ -142,10 +142,12 @@ SHOWN_BY = {
         "leave_on_terminate skip_leave_on_interrupt"
     ),
     "unit/config/test_loading.py::test_the_data_of_a_consul_server_is_rejected": "data_dir",
-    "unit/agent/test_logs.py::test_configure_writes_to_the_configured_outputs": (
+    "unit/agent/process/test_logs.py::test_configure_writes_to_the_configured_outputs": (
         "log_file log_json log_level"
     ),
-    "unit/agent/test_logs.py::test_invalid_log_settings_are_named": "enable_syslog syslog_facility",
+    "unit/agent/process/test_logs.py::test_invalid_log_settings_are_named": (
+        "enable_syslog syslog_facility"
+    ),
     "unit/dns/test_server.py::test_how_old_an_answer_may_be": (
         "dns_config.allow_stale dns_config.max_stale"
     ),

@@ -67,7 +67,7 @@ def test_the_log_file_is_rotated(
     before = list(root.handlers), root.level, root.propagate
     root.handlers = []
     try:
-        logs.configure(config)
+        logs.configure(config, logs.LogTap())
         for _ in range(4):
             logging.getLogger("registry.agent").error("x" * 100)
     finally:

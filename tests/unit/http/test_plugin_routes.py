@@ -6,7 +6,7 @@ import asyncio
 import threading
 from typing import Any
 
-from registry.agent.facade import AgentFacade, NoDatacenters
+from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
 from registry.http.api import ApiRequest, ApiResponse, json_response
 from registry.http.origin import with_origin
@@ -16,7 +16,7 @@ from registry.http.queries import KvGet, read_options
 from registry.http.routing import Router
 from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
+from registry.testing.serving import NoDatacenters, make_facade
 
 
 class Elsewhere(NoDatacenters):

@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.agent.facade import Backend, NoDatacenters
+from registry.agent.facade import Backend
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig, Tokens
 from registry.errors import NoLeader, NoPath, Overloaded
@@ -22,7 +22,7 @@ from registry.server.rpc.calls import Call
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
-from registry.testing.serving import make_facade
+from registry.testing.serving import NoDatacenters, make_facade
 from support.wire import connect
 
 NAMESPACES = "Namespaces are a Consul Enterprise feature"

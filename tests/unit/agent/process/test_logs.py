@@ -115,7 +115,7 @@ def test_configure_writes_to_the_configured_outputs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = AgentConfig(log_level="warn", log_json=True, log_file=str(tmp_path / "logs") + "/")
-    logs.configure(config)
+    logs.configure(config, logs.LogTap())
     logger = logging.getLogger("registry.agent")
     logger.info("too low")
     logger.warning("Check is now critical: check=%s", "c1")
@@ -134,7 +134,7 @@ def test_a_closed_pipe_is_ignored(
             raise BrokenPipeError
 
     monkeypatch.setattr(sys, "stdout", ClosedPipe())
-    logs.configure(AgentConfig())
+    logs.configure(AgentConfig(), logs.LogTap())
     logging.getLogger("registry.agent").error("unread")
     assert capsys.readouterr().err == ""
 
@@ -153,7 +153,7 @@ def test_invalid_log_settings_are_named(
 ) -> None:
     monkeypatch.setattr(logs, "SYSLOG", "/no/such/socket")
     with pytest.raises(ConfigError) as caught:
-        logs.configure(config)
+        logs.configure(config, logs.LogTap())
     assert caught.value.field == field
 
 
@@ -208,7 +208,7 @@ async def test_a_slow_live_view_loses_the_oldest_lines_and_reports_it() -> None:
     tap = logs.LogTap()
     with tap.watch(logging.INFO) as watcher:
         for number in range(logs.TAP_LINES_MAX + 3):
-            watcher.offer(record("line %d", number))  # type: ignore[arg-type]
+            watcher.emit(record("line %d", number))  # type: ignore[arg-type]
         lines = watcher.lines()
         async with asyncio.timeout(5):
             got = [await anext(lines) for _ in range(logs.TAP_LINES_MAX + 1)]

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 import pytest
 
 from registry.agent.telemetry import sinks as metrics_sinks
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.telemetry.sinks import MetricsFeed
 from registry.hooks import Metric, MetricsSink, hookimpl
 from registry.plugins import Plugins
+from registry.server.standing_tasks import StandingTasks
 from support.servers import until
 
 
@@ -46,7 +47,7 @@ async def test_registry_metrics_sinks(plugins: Plugins) -> None:
     metrics.count("writes", 2)
     metrics.timer("apply").add(5)
     (sink,) = plugins.metrics_sinks()
-    await MetricsFeed(metrics, [sink]).deliver(sink)
+    await metrics_sinks.deliver(metrics, sink)
     assert sinks.received == [
         [
             Metric(kind="gauge", name="consul.members", labels={"pool": "lan"}, value=3),
@@ -79,7 +80,7 @@ async def test_the_error_of_a_sink_is_recorded(plugins: Plugins) -> None:
     sinks.broken = True
     plugins.add("mine", sinks)
     (sink,) = plugins.metrics_sinks()
-    await MetricsFeed(Metrics(), [sink]).deliver(sink)
+    await metrics_sinks.deliver(Metrics(), sink)
     (report,) = plugins.report()
     assert report["Errors"] == ["registry_metrics_sinks: OSError: no connection"]
 
@@ -91,10 +92,10 @@ async def test_sinks_that_are_added_later_receive_metrics(monkeypatch: pytest.Mo
     async def deliver(metrics: Sequence[Metric]) -> None:
         received.append(metrics)
 
-    feed = MetricsFeed(Metrics())
+    feed = StandingTasks(partial(metrics_sinks.feed, Metrics()))
     async with asyncio.TaskGroup() as group:
         running = group.create_task(feed.run())
         await asyncio.sleep(0)
-        feed.replace([MetricsSink(name="late", deliver=deliver, interval_s=0.01)])
+        feed.replace({"late": MetricsSink(name="late", deliver=deliver, interval_s=0.01)})
         await until(lambda: len(received) > 1)
         running.cancel()

@@ -66,7 +66,7 @@ def test_signals_are_handled_while_the_main_thread_hangs() -> None:
 def hear(number):
     print(signal.Signals(number).name, file=sys.stderr, flush=True)
     os._exit(7)
-SignalThread([signal.SIGTERM], hear)
+handle_signals({signal.SIGTERM: lambda: hear(signal.SIGTERM)})
 threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGTERM)).start()
 blocked = ctypes.CDLL(None)
 while True:
