@@ -367,7 +367,7 @@ def release_keys(tx: Transaction, session: str, release: Release) -> None:
     a lock of an ended session, and no lock delay is lost.
     """
     room = RELEASED_MAX - tx.released
-    keys = held_keys(tx, session, room + 1)
+    keys = held_keys(tx, session, max(0, room + 1))  # below level 2, `room` can be negative
     if len(keys) > room:
         if has_level(tx, 2):
             tx.put(_release_row(session), _encode(release))

@@ -205,3 +205,14 @@ def test_deleting_a_tree_does_not_read_all_locks() -> None:
     replica.apply(KvDeleteTree(prefix=b"t/"))
     assert store.read < kv.TREE_KEYS_MAX + 50
     assert len(kv.held_keys(store, session)) == 2000
+
+
+def test_at_level_1_a_node_is_deleted_with_several_sessions_of_many_locks() -> None:
+    old = Replica()
+    old.apply(Register(node="n", address="10.0.0.1"))
+    for name in (b"a", b"b"):
+        session = old.apply(SessionCreate(node="n")).id
+        keys = (b"%s%d" % (name, number) for number in range(kv.RELEASED_MAX + 2))
+        old.apply_all([KvLock(key=key, session=session) for key in keys])
+    assert old.apply(Deregister(node="n")) is True
+    assert list(kv.all_locks(old.machine.reader)) == []
