@@ -11,13 +11,13 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from registry.config.api_names import spelled
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.plugins.guards import GuardedTransform
+from registry.values.api_names import spelled
 
 _DEFAULTS = CheckDefinition()
 

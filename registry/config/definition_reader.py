@@ -21,11 +21,11 @@ from typing import Any, Literal, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from registry.config import keys as config_keys
-from registry.config.absent_features import absence_reason, is_absent
 from registry.config.check_types import builtin_types, check_key
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.keys import KeyProblem, plain
 from registry.hooks import CheckField, CheckType
+from registry.values.absent_features import absence_reason, is_absent
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
 from registry.values.durations import SECOND, parse_duration
 

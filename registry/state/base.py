@@ -70,16 +70,17 @@ class Transaction(Overlay):
         self._mark = len(self.touched)
 
     def undo(self) -> None:
-        self.rollback(0)
+        self.rollback()
         del self.touched[self._mark :]
         self.status_changes = []
 
     def touch(self, *topics: Topic) -> None:
         self.touched.extend(topics)
 
-    def raise_index(self, name: str) -> None:
-        """Set the named index ("kvs", "nodes", "service.web", …) to this command's index."""
+    def mark_changed(self, name: str, *topics: Topic) -> None:
+        """Raise the named index ("kvs", "service.web", …) to this command's, and touch topics."""
         self.put(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"), encode_u64(self.index))
+        self.touched.extend(topics)
 
     def drop_index(self, name: str) -> None:
         self.delete(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"))
@@ -162,15 +163,22 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     answer touches one of them. They should be as narrow as possible without running the query.
     """
 
-    #: Whether the response has the header `X-Consul-Effective-Consistency` (reads of the catalog,
-    #: of health and of prepared queries).
+    #: Whether the response has the header `X-Consul-Effective-Consistency`.
     tells_consistency: ClassVar[bool] = False
+    #: The topics, if they are the same for all arguments. Empty for a query that never blocks.
+    waits_for: ClassVar[tuple[Topic, ...]] = ()
 
     def run(self, reader: Reader) -> tuple[int, Any]:
         raise NotImplementedError
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        raise NotImplementedError
+        return self.waits_for
+
+
+class DiscoveryQuery(Query, frozen=True, kw_only=True):
+    """A read of the catalog, of health or of prepared queries whose response names its mode."""
+
+    tells_consistency: ClassVar[bool] = True
 
 
 class Rows:
@@ -200,10 +208,7 @@ class Listing(Query, frozen=True, kw_only=True):
 
 
 class MemoryQuery(Query, frozen=True, kw_only=True):
-    """A query about what a server keeps in memory, not in the store. `find` replaces `run`.
-
-    The return annotation of `run` still determines the decoder of the value.
-    """
+    """A query about what a server keeps in memory, not in the store. `find` replaces `run`."""
 
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, Any]:
         """Return `(index, value)`. `cluster_id` is the cluster of the server."""

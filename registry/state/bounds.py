@@ -11,6 +11,7 @@ must reach the same state.
 from __future__ import annotations
 
 import functools
+import sys
 import typing
 from collections.abc import Iterable
 from types import UnionType
@@ -22,18 +23,15 @@ import msgspec
 NESTING_MAX: Final = 100
 
 _INT64_MAX: Final = (1 << 63) - 1
-_FLOAT_MAX: Final = 1.7976931348623157e308
 
 
 class _Anything:
     """A placeholder type for untyped data."""
 
 
-_ANYTHING: Final = _Anything()
-
 _PLAIN: Final[dict[Any, Any]] = {
     int: Annotated[int, msgspec.Meta(le=_INT64_MAX)],
-    float: Annotated[float, msgspec.Meta(ge=-_FLOAT_MAX, le=_FLOAT_MAX)],
+    float: Annotated[float, msgspec.Meta(ge=-sys.float_info.max, le=sys.float_info.max)],
     bytes: memoryview,  # saves a copy
     Any: _Anything,
 }
@@ -45,7 +43,7 @@ def bounds_decoder(kinds: Iterable[type[msgspec.Struct]]) -> msgspec.msgpack.Dec
     Use it only for this check: the decoded object is not a command.
     """
     bounded: Any = Union[tuple(map(_bounded, kinds))]  # noqa: UP007 - built from a tuple
-    return msgspec.msgpack.Decoder(bounded, dec_hook=_check_nesting)
+    return msgspec.msgpack.Decoder(bounded, dec_hook=_validate_nesting)
 
 
 @functools.cache
@@ -83,13 +81,13 @@ def _bounded_struct(kind: type[msgspec.Struct]) -> type[msgspec.Struct]:
     )
 
 
-def _check_nesting(kind: type, value: Any) -> _Anything:
+def _validate_nesting(kind: type, value: Any) -> _Anything:
     """The decoder's hook for untyped data. Raises `ValueError` if the data is nested too deeply."""
     level = [value]
     for _ in range(NESTING_MAX):
         level = [part for each in level for part in _parts(each)]
         if not level:
-            return _ANYTHING
+            return _Anything()
     raise ValueError(f"Nested more than {NESTING_MAX} deep")
 
 

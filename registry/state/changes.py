@@ -219,8 +219,7 @@ class ChangeJournal:
         """Restart the journal after the whole state was replaced. Sinks then read all of it."""
         self._drop_trees()
         self.span = self._restart(applied_index)
-        for event in self._waiting:
-            event.set()
+        self.batch_written()
 
     def read(self, after: Cursor, limit: int) -> list[RowPosition]:
         """The next changes after a cursor, at most `limit`. Use `covers` to detect a gap."""

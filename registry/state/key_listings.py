@@ -28,9 +28,6 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
 
     prefix: bytes = b""
 
-    def run(self, reader: Reader) -> tuple[int, list[KvPair]]:
-        return super().run(reader)
-
     def rows(self, reader: Reader) -> Generator[KvPair, None, int]:
         highest = 0
         for pair in list_entries(reader, self.prefix):
@@ -51,9 +48,6 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
 
     prefix: bytes = b""
     separator: bytes = b""
-
-    def run(self, reader: Reader) -> tuple[int, list[bytes]]:
-        return super().run(reader)
 
     def rows(self, reader: Reader) -> Generator[bytes, None, int]:
         last: bytes | None = None
@@ -83,9 +77,8 @@ COUNTED_MAX: Final = 10_000
 class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
     """The number of keys, at most `COUNTED_MAX`."""
 
+    waits_for = (kv_prefix_topic(b""),)
+
     def run(self, reader: Reader) -> tuple[int, int]:
         rows = reader.scan(ENTRIES, prefix_stop(ENTRIES), limit=COUNTED_MAX)
         return table_index(reader), sum(1 for _ in rows)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (kv_prefix_topic(b""),)

@@ -61,11 +61,9 @@ _TOMBSTONES = STATE + encode_parts("kv-tombstones")
 _TREES = STATE + encode_parts("kv-trees")
 _DELAYS = STATE + encode_parts("kv-delays")
 _EXPIRY = STATE + encode_parts("kv-expiry")
-_EXPIRY_STOP = prefix_stop(_EXPIRY) or b""
 _LOCKS = STATE + encode_parts("kv-locks")
 _LOCKS_STOP = prefix_stop(_LOCKS) or b""
 _RELEASES = STATE + encode_parts("kv-releases")
-_RELEASES_STOP = prefix_stop(_RELEASES) or b""
 
 #: Touched when any key is locked or released.
 LOCKS_TOPIC: Final = table_topic("kv-locks")
@@ -109,10 +107,6 @@ _decode_tombstone = msgspec.msgpack.Decoder(Tombstone).decode
 _decode_release = msgspec.msgpack.Decoder(Release).decode
 
 
-def _read_entry(key: bytes, value: bytes) -> int:
-    return decode_entry(value).modify_index
-
-
 def _read_tombstone(key: bytes, value: bytes) -> int:
     return _decode_tombstone(value).index
 
@@ -130,7 +124,7 @@ def _read_release(key: bytes, value: bytes) -> int:
 
 
 PLAIN_ROWS: Final = {
-    ENTRIES: _read_entry,
+    ENTRIES: lambda key, value: decode_entry(value).modify_index,
     _TOMBSTONES: _read_tombstone,
     _TREES: _read_tombstone,
     _DELAYS: u64_row,
@@ -172,13 +166,9 @@ def prefix_index(reader: Reader, prefix: bytes, highest_entry: int) -> int:
         highest = max(highest, _decode_tombstone(raw).index)
     if not highest:
         return table_index(reader)
-    return max(highest, _covering_tree_index(reader, prefix))
-
-
-def _covering_tree_index(reader: Reader, prefix: bytes) -> int:
-    """The index of the last deletion of a tree that contains `prefix`, or 0 if unknown."""
-    trees = prefixes_of(reader, _TREES, prefix)
-    return max((_decode_tombstone(raw).index for raw in trees), default=0)
+    for raw in prefixes_of(reader, _TREES, prefix):  # deleted trees that contain the prefix
+        highest = max(highest, _decode_tombstone(raw).index)
+    return highest
 
 
 # Writing: functions for the commands of this and other families. They raise the indexes and touch
@@ -188,8 +178,7 @@ def _covering_tree_index(reader: Reader, prefix: bytes) -> int:
 def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
     """Write unconditionally. The lock keeps its holder, but its lock index becomes 0 (observed)."""
     existing = entry_to_change(tx, key)
-    session = existing.session if existing is not None else ""
-    return put_entry(tx, key, existing, value=value, flags=flags, lock_index=0, session=session)
+    return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
 
 def cas_key(tx: Transaction, key: bytes, value: bytes, flags: int, index: int) -> KvEntry | None:
@@ -198,15 +187,13 @@ def cas_key(tx: Transaction, key: bytes, value: bytes, flags: int, index: int) -
     existing = entry_to_change(tx, key)
     if index != (existing.modify_index if existing is not None else 0):
         return None
-    session = existing.session if existing is not None else ""
-    return put_entry(tx, key, existing, value=value, flags=flags, lock_index=0, session=session)
+    return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
 
 def put_entry(
     tx: Transaction,
     key: bytes,
     existing: KvEntry | None,
-    *,
     value: bytes,
     flags: int,
     lock_index: int,
@@ -225,8 +212,7 @@ def put_entry(
     entry = KvEntry(tx.index, create_index, flags, lock_index, session, value)
     tx.put(ENTRIES + key, _encode(entry))
     _move_lock(tx, key, existing.session if existing is not None else "", session)
-    tx.raise_index(_INDEX)
-    tx.touch(kv_topic(key))
+    tx.mark_changed(_INDEX, kv_topic(key))
     return entry
 
 
@@ -249,7 +235,7 @@ def delete_key_cas(tx: Transaction, key: bytes, index: int) -> bool:
         return True
     if existing.modify_index != index:
         return False
-    delete_key(tx, key)
+    _delete_entry(tx, key, existing)
     return True
 
 
@@ -279,8 +265,7 @@ def _remove_range(tx: Transaction, prefix: bytes) -> None:
         _touch_locks(tx, session.decode())
         if (release := _pending_release(tx, session)) is not None:
             _start_lock_delay(tx, key, release)
-    tx.raise_index(_INDEX)
-    tx.touch(kv_tree_topic(prefix))
+    tx.mark_changed(_INDEX, kv_tree_topic(prefix))
 
 
 def _locks_under(reader: Reader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -310,8 +295,7 @@ def _locks_under(reader: Reader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]
 def _remove(tx: Transaction, key: bytes, existing: KvEntry) -> None:
     tx.delete(ENTRIES + key)
     _move_lock(tx, key, existing.session, "")
-    tx.raise_index(_INDEX)
-    tx.touch(kv_topic(key))
+    tx.mark_changed(_INDEX, kv_topic(key))
 
 
 def _put_tombstone(tx: Transaction, table: bytes, kind: bytes, key: bytes) -> None:
@@ -355,8 +339,7 @@ def all_locks(reader: Reader) -> Iterator[tuple[str, bytes]]:
 
 def held_keys(reader: Reader, session: str, limit: int | None = None) -> list[bytes]:
     """The keys that the session has locked, in key order; at most `limit`."""
-    table = _lock_row(session, b"")
-    return [row[len(table) :] for row, _ in reader.scan(table, prefix_stop(table), limit=limit)]
+    return [key for key, _ in rows_under(reader, _lock_row(session, b""), limit=limit)]
 
 
 def release_keys(tx: Transaction, session: str, release: Release) -> None:
@@ -370,7 +353,7 @@ def release_keys(tx: Transaction, session: str, release: Release) -> None:
     keys = held_keys(tx, session, max(0, room + 1))  # below level 2, `room` can be negative
     if len(keys) > room:
         if has_level(tx, 2):
-            tx.put(_release_row(session), _encode(release))
+            tx.put(_RELEASES + session.lower().encode(), _encode(release))
             tx.touch(RELEASES_TOPIC)
             return
         keys = held_keys(tx, session)
@@ -383,25 +366,13 @@ def _release(tx: Transaction, key: bytes, entry: KvEntry | None, release: Releas
     if entry is not None and release.deletes:
         _delete_entry(tx, key, entry)
     elif entry is not None:
-        put_entry(
-            tx,
-            key,
-            entry,
-            value=entry.value,
-            flags=entry.flags,
-            lock_index=entry.lock_index,
-            session="",
-        )
+        put_entry(tx, key, entry, entry.value, entry.flags, entry.lock_index, session="")
     _start_lock_delay(tx, key, release)
 
 
 def _start_lock_delay(tx: Transaction, key: bytes, release: Release) -> None:
     if release.delayed_until_ms > tx.now_ms:
         delay_lock(tx, key, release.delayed_until_ms)
-
-
-def _release_row(session: str) -> bytes:
-    return _RELEASES + session.lower().encode("utf-8", "surrogateescape")
 
 
 def _pending_release(reader: Reader, session: bytes) -> Release | None:
@@ -419,7 +390,7 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
     entry = get_entry(tx, key)
     if entry is None or not entry.session:
         return entry
-    release = _pending_release(tx, _release_row(entry.session)[len(_RELEASES) :])
+    release = _pending_release(tx, entry.session.lower().encode())
     if release is None:
         return entry
     _release(tx, key, entry, release)
@@ -428,7 +399,7 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
 
 def is_release_due(reader: Reader) -> bool:
     """Whether there are keys for `KvRelease` to release."""
-    return next(reader.scan(_RELEASES, _RELEASES_STOP, limit=1), None) is not None
+    return any(rows_under(reader, _RELEASES, limit=1))
 
 
 def delay_lock(tx: Transaction, key: bytes, until_ms: int) -> None:
@@ -512,10 +483,9 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
     level: ClassVar[int] = 2
 
     def apply(self, tx: Transaction) -> int:
-        sessions = list(tx.scan(_RELEASES, _RELEASES_STOP, limit=RELEASED_MAX))
         room = RELEASED_MAX
-        for row, raw in sessions:
-            session = row[len(_RELEASES) :].decode("utf-8", "surrogateescape")
+        for row, raw in list(rows_under(tx, _RELEASES, limit=RELEASED_MAX)):
+            session = row.decode("utf-8", "surrogateescape")
             keys = held_keys(tx, session, room)
             for key in keys:
                 _release(tx, key, get_entry(tx, key), _decode_release(raw))
@@ -523,7 +493,7 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
             room -= len(keys)
             if not room:
                 break
-            tx.delete(row)
+            tx.delete(_RELEASES + row)
         return RELEASED_MAX - room
 
 
@@ -557,8 +527,8 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
 
 def next_reap_ms(reader: Reader) -> int | None:
     """When the next tombstone or lock delay expires, in ms since 1970, or None."""
-    for row, _ in reader.scan(_EXPIRY, _EXPIRY_STOP, limit=1):
-        return decode_u64(row[len(_EXPIRY) : len(_EXPIRY) + 8])
+    for row, _ in rows_under(reader, _EXPIRY, limit=1):
+        return decode_u64(row[:8])
     return None
 
 

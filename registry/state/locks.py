@@ -21,6 +21,7 @@ from registry.state.topics import Topic, kv_topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
+from registry.values.session import Session
 
 if TYPE_CHECKING:
     from registry.state.machine import StateMachine
@@ -37,29 +38,16 @@ def lock_key(
     Returns None if another session holds the lock. The current holder may lock again: this writes
     the value and keeps the lock index.
     """
-    if refused := _session_error(tx, session_id):
-        return refused
+    session = find_session(tx, session_id) if session_id else Refused("missing session")
+    if not isinstance(session, Session):
+        return session or Refused(f"invalid session {quote(session_id)}")
     existing = kv.entry_to_change(tx, key)
-    if existing is None:
-        lock_index = 1
-    elif existing.session == session_id:
-        lock_index = existing.lock_index
-    elif existing.session:
+    holder, lock_index = (existing.session, existing.lock_index) if existing else ("", 0)
+    if not holder:
+        lock_index += 1
+    elif holder != session_id:
         return None
-    else:
-        lock_index = existing.lock_index + 1
-    return kv.put_entry(
-        tx, key, existing, value=value, flags=flags, lock_index=lock_index, session=session_id
-    )
-
-
-def _session_error(tx: Transaction, session_id: str) -> Refused | None:
-    if not session_id:
-        return Refused("missing session")
-    session = find_session(tx, session_id)
-    if isinstance(session, Refused):
-        return session
-    return None if session else Refused(f"invalid session {quote(session_id)}")
+    return kv.put_entry(tx, key, existing, value, flags, lock_index, session_id)
 
 
 def unlock_key(
@@ -71,15 +59,7 @@ def unlock_key(
     existing = kv.entry_to_change(tx, key)
     if existing is None or existing.session != session_id:
         return None
-    return kv.put_entry(
-        tx,
-        key,
-        existing,
-        value=value,
-        flags=flags,
-        lock_index=existing.lock_index,
-        session="",
-    )
+    return kv.put_entry(tx, key, existing, value, flags, existing.lock_index, session="")
 
 
 class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
@@ -152,13 +132,7 @@ class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
 
     session: str
 
-    def run(self, reader: Reader) -> tuple[int, list[tuple[bytes, int]]]:
-        raise NotImplementedError("the blocking reads are not in the store: see `find`")
-
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
         keys = kv.held_keys(machine.reader, self.session, KEYS_NAMED_MAX)
         count_of = machine.topics.count
         return 0, [(key, count) for key in keys if (count := count_of(kv_topic(key)))]
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()

@@ -8,8 +8,6 @@ after a crash the state equals a prefix of the log, and the applied index tells 
 
 from __future__ import annotations
 
-import hashlib
-import struct
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -38,7 +36,13 @@ from registry.state import (
 )
 from registry.state.backup import old_commands, restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
-from registry.state.backup.restore import Restores, last_indexes, parse_switch
+from registry.state.backup.restore import (
+    APPLIED,
+    SWITCH_PREFIX,
+    Restores,
+    last_indexes,
+    parse_switch,
+)
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
@@ -51,7 +55,7 @@ from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
 from registry.state.times import note_time
 from registry.state.topics import ALL, Topic, TopicHub
-from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
+from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 
 #: All modules with commands or queries. Most families have one module.
@@ -82,10 +86,6 @@ FAMILIES: Final = (
 
 #: All modules that store rows in the state.
 KEEPERS: Final = (base, catalog_records, *FAMILIES)
-
-_APPLIED = STATE + encode_parts("applied")
-
-_LENGTHS = struct.Struct(">II")
 
 
 def _tagged_subclasses(base: type[Any], modules: Sequence[ModuleType]) -> tuple[type[Any], ...]:
@@ -348,7 +348,7 @@ class StateMachine:
 
     def _write(self, tx: Transaction, applied_index: int) -> None:
         batch = tx.batch()
-        batch.put(_APPLIED, encode_u64(applied_index))
+        batch.put(APPLIED, encode_u64(applied_index))
         if self.journal is not None:
             self.journal.add_to_batch(batch, tx, applied_index + self._indexes.offset)
         self._store.write(batch)
@@ -366,9 +366,9 @@ class StateMachine:
     def first_slow_entry(self, entries: Sequence[LogEntry]) -> int:
         """The position of the first entry that takes long unless prepared, or `len(entries)`."""
         for at, entry in enumerate(entries):
-            if parse_switch(entry.data) is None or entry.index <= self._applied_index:
+            if not entry.data.startswith(SWITCH_PREFIX, 1) or entry.index <= self._applied_index:
                 continue
-            if (entry.index, entry.term) not in self._skipped:
+            if parse_switch(entry.data) and (entry.index, entry.term) not in self._skipped:
                 return at
         return len(entries)
 
@@ -452,16 +452,7 @@ class StateMachine:
         """`prepare` and `install` in one call, for a server that does not apply entries yet."""
         self.install(self.prepare(chunks))
 
-    def checksum(self, reader: Reader) -> str:
-        """SHA-256 of the state that `reader` sees. Servers with the same log have the same one."""
-        digest = hashlib.sha256()
-        for key, value in reader.scan(STATE, STATE_STOP):
-            digest.update(_LENGTHS.pack(len(key), len(value)))
-            digest.update(key)
-            digest.update(value)
-        return digest.hexdigest()
-
 
 def _applied_index(reader: Reader) -> int:
-    raw = reader.get(_APPLIED)
+    raw = reader.get(APPLIED)
     return decode_u64(raw) if raw is not None else 0

@@ -6,7 +6,7 @@ import msgspec
 
 from registry.state.base import Command, Query, Transaction
 from registry.state.tables import Table
-from registry.state.topics import Topic, table_topic
+from registry.state.topics import table_topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
@@ -66,9 +66,8 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
 class GetAutopilot(Query, frozen=True, kw_only=True, tag="operator-autopilot"):
     """The stored settings, or None if they are unset."""
 
+    waits_for = (table_topic("operator"),)
+
     def run(self, reader: Reader) -> tuple[int, AutopilotRecord | None]:
         record = _TABLE.get(reader, _KEY)
         return (record.modify_index if record else 0), record
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("operator"),)

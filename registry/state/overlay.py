@@ -2,8 +2,7 @@
 
 The commands of a batch must see each other's changes, and all changes must reach the store in one
 write. So reads look at the changes first and then at the store, and `batch` returns all changes at
-the end. An undo log makes it possible to revert one command, or one operation of a transaction,
-without affecting earlier ones.
+the end. An undo log makes it possible to revert one command without affecting earlier ones.
 
 Most batches read and write single keys. A write therefore costs two dictionary and list operations,
 and the changed keys are only sorted for a scan.
@@ -15,8 +14,10 @@ hide keys of the store but not changes, so `delete_range` first deletes the chan
 from __future__ import annotations
 
 import bisect
+import heapq
 from collections.abc import Iterator
-from itertools import chain
+from dataclasses import dataclass
+from itertools import islice
 
 from registry.storage.store import Batch, Reader
 
@@ -55,11 +56,8 @@ class Overlay:
             return None
         return self._below.get(key)
 
-    def put(self, key: bytes, value: bytes) -> None:
-        self._set(key, value)
-
     def delete(self, key: bytes) -> None:
-        self._set(key, None)
+        self.put(key, None)
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete every key with `start <= key < stop`.
@@ -69,11 +67,12 @@ class Overlay:
         if start >= stop:
             return
         for key in self._changed_between(start, stop):
-            self._set(key, None)
+            self.put(key, None)
         self._undo_log.append((start, None, stop))
         self._ranges.append((start, stop))
 
-    def _set(self, key: bytes, value: bytes | None) -> None:
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Change a key. None deletes it."""
         changes = self._changes
         if key in changes:
             self._undo_log.append((key, True, changes[key]))
@@ -94,19 +93,10 @@ class Overlay:
         changed = self._changed_between(start, stop)
         if not changed and not self._ranges:
             return self._below.scan(start, stop, reverse=reverse, limit=limit)
-        if reverse:
-            changed.reverse()
-        values = [self._changes[key] for key in changed]
-        merged = _merged(self._scan_below(start, stop, reverse), changed, values, reverse)
-        return merged if limit is None else _first(merged, limit)
-
-    def _scan_below(
-        self, start: bytes, stop: bytes | None, reverse: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """The pairs of the store that are outside the deleted ranges."""
-        gaps = _gaps(start, stop, self._ranges)
-        for low, high in reversed(gaps) if reverse else gaps:
-            yield from self._below.scan(low, high, reverse=reverse)
+        changes = {key: self._changes[key] for key in changed}
+        return islice(
+            _merged(self._below, _gaps(start, stop, self._ranges), changes, reverse), limit
+        )
 
     def _changed_between(self, start: bytes, stop: bytes | None) -> list[bytes]:
         keys = self._sorted_keys()
@@ -125,14 +115,10 @@ class Overlay:
         new.clear()
         return self._keys
 
-    def savepoint(self) -> int:
-        """A mark for `rollback` to return to the current changes."""
-        return len(self._undo_log)
-
-    def rollback(self, mark: int) -> None:
-        """Undo every change since `savepoint` returned `mark`."""
+    def rollback(self) -> None:
+        """Undo every change since `clear_undo_log`."""
         undo_log, changes = self._undo_log, self._changes
-        while len(undo_log) > mark:
+        while undo_log:
             key, was_changed, value = undo_log.pop()
             if was_changed is None:
                 self._ranges.pop()
@@ -199,6 +185,7 @@ class Overlay:
         return batch
 
 
+@dataclass(frozen=True, slots=True)
 class DeletedRange:
     """A deleted range. `pairs` returns its old content.
 
@@ -206,18 +193,10 @@ class DeletedRange:
     the same batch (`before`).
     """
 
-    __slots__ = ("_before", "_earlier", "start", "stop")
-
-    def __init__(
-        self,
-        start: bytes,
-        stop: bytes,
-        earlier: list[tuple[bytes, bytes]],
-        before: dict[bytes, bytes | None],
-    ) -> None:
-        self.start, self.stop = start, stop
-        self._earlier = earlier
-        self._before = {key: before[key] for key in sorted(before) if self.holds(key)}
+    start: bytes
+    stop: bytes
+    earlier: list[tuple[bytes, bytes]]  # the ranges that the batch had deleted before
+    before: dict[bytes, bytes | None]
 
     def holds(self, key: bytes) -> bool:
         return self.start <= key < self.stop
@@ -227,9 +206,8 @@ class DeletedRange:
 
         `store` must be in the state from before the batch was written.
         """
-        gaps = _gaps(self.start, self.stop, self._earlier)
-        below = chain.from_iterable(store.scan(*gap) for gap in gaps)
-        return _merged(below, list(self._before), list(self._before.values()), reverse=False)
+        changes = {key: self.before[key] for key in sorted(self.before) if self.holds(key)}
+        return _merged(store, _gaps(self.start, self.stop, self.earlier), changes, reverse=False)
 
 
 def _gaps(
@@ -249,27 +227,14 @@ def _gaps(
 
 
 def _merged(
-    below: Iterator[tuple[bytes, bytes]],
-    changed: list[bytes],
-    values: list[bytes | None],
+    store: Reader,
+    gaps: list[tuple[bytes, bytes | None]],
+    changes: dict[bytes, bytes | None],
     reverse: bool,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Merge the pairs of the store with the changed keys. Both must be in the same order."""
-    at = 0
-    for key, value in below:
-        while at < len(changed) and (changed[at] > key if reverse else changed[at] < key):
-            if (new := values[at]) is not None:
-                yield changed[at], new
-            at += 1
-        if at < len(changed) and changed[at] == key:
-            continue  # the change replaces it and is yielded below
-        yield key, value
-    while at < len(changed):
-        if (new := values[at]) is not None:
-            yield changed[at], new
-        at += 1
-
-
-def _first(pairs: Iterator[tuple[bytes, bytes]], limit: int) -> Iterator[tuple[bytes, bytes]]:
-    for _, pair in zip(range(limit), pairs, strict=False):
-        yield pair
+    """The pairs of the store within the gaps, with the changes. Both are given in key order."""
+    step = -1 if reverse else 1
+    stored = (pair for gap in gaps[::step] for pair in store.scan(*gap, reverse=reverse))
+    kept = (pair for pair in stored if pair[0] not in changes)
+    written = [(key, value) for key, value in changes.items() if value is not None]
+    return iter(heapq.merge(kept, written[::step], reverse=reverse))

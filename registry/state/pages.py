@@ -32,10 +32,9 @@ _encoder = msgspec.msgpack.Encoder()
 class Pages:
     """The rows of the answer to a query of type `kind`. They can be read once."""
 
-    __slots__ = ("_decode", "_kind", "pieces")
+    __slots__ = ("_decode", "pieces")
 
     def __init__(self, kind: type[Query], pieces: Iterable[bytes]) -> None:
-        self._kind = kind
         self._decode = value_decoder(kind)
         self.pieces = deque(pieces)
 

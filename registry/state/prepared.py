@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Callable, Mapping
-from typing import Any, ClassVar
+from collections.abc import Callable
+from typing import Any
 
 import msgspec
 
 from registry.state import sessions
-from registry.state.base import Command, Query, Refused, Transaction, max_index
+from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceHealth, with_checks
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
@@ -29,12 +29,15 @@ from registry.state.regexp import PatternError, compile_pattern
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, PASSING
+from registry.values.api_names import spelled
+from registry.values.catalog import CRITICAL, PASSING, metadata_error
+from registry.values.durations import parse_duration
 from registry.values.prepared_query import (
     PREFIX_TEMPLATE,
     PreparedQuery,
     ServiceQuery,
 )
+from registry.values.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
@@ -80,7 +83,7 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
     query: PreparedQuery
 
     def apply(self, tx: Transaction) -> str | Refused:
-        existing = _existing(tx, self.query.id)
+        existing = modifiable(self.query.id, _find_query(tx, self.query.id))
         if isinstance(existing, Refused):
             return existing
         return _set_query(tx, self.query, existing) or self.query.id
@@ -92,15 +95,11 @@ class DeleteQuery(Command, tag="query-delete", frozen=True, kw_only=True):
     id: str
 
     def apply(self, tx: Transaction) -> bool | Refused:
-        existing = _existing(tx, self.id)
+        existing = modifiable(self.id, _find_query(tx, self.id))
         if isinstance(existing, Refused):
             return existing
         _delete_query(tx, existing)
         return True
-
-
-def _existing(reader: Reader, query_id: str) -> PreparedQuery | Refused:
-    return modifiable(query_id, _id_error(query_id) or get_query(reader, query_id))
 
 
 def modifiable(query_id: str, found: PreparedQuery | Refused | None) -> PreparedQuery | Refused:
@@ -110,11 +109,10 @@ def modifiable(query_id: str, found: PreparedQuery | Refused | None) -> Prepared
     return found or Refused(f"Cannot modify non-existent prepared query: '{query_id}'")
 
 
-def _id_error(query_id: str) -> Refused | None:
-    error = sessions.session_key(query_id)
-    if isinstance(error, Refused):
-        return Refused(error.reason.replace("session", "prepared query", 1))
-    return None
+def _find_query(reader: Reader, query_id: str) -> PreparedQuery | Refused | None:
+    if error := loose_uuid_error(query_id):
+        return Refused(f"failed prepared query lookup: index error: {error}")
+    return get_query(reader, query_id)
 
 
 def _set_query(
@@ -131,8 +129,7 @@ def _set_query(
         query = msgspec.structs.replace(query, session=session.id)
     if existing is not None:
         _delete_query(tx, existing)
-    created = tx.index if existing is None else existing.create_index
-    query = msgspec.structs.replace(query, create_index=created, modify_index=tx.index)
+    query = tx.with_indexes(query, existing)
     pointer = QueryId(query.id)
     QUERIES.put(tx, query, fold(query.id))
     if query.name:
@@ -176,8 +173,7 @@ def _delete_query(tx: Transaction, query: PreparedQuery) -> None:
 
 
 def _mark_changed(tx: Transaction, query: PreparedQuery) -> None:
-    tx.raise_index(_INDEX)
-    tx.touch(query_topic(query.id), table_topic("queries"))
+    tx.mark_changed(_INDEX, query_topic(query.id), table_topic("queries"))
 
 
 def _delete_queries_of_session(tx: Transaction, session_id: str) -> None:
@@ -198,23 +194,16 @@ sessions.on_session_end(_delete_queries_of_session)
 HIDDEN_TOKEN = "<hidden>"
 
 
-def query_error(
-    query: PreparedQuery,
-    duration_ns: Callable[[str], int],
-    meta_error: Callable[[Mapping[str, str]], str],
-) -> str:
-    """The error in a definition, or "".
-
-    `duration_ns` parses a duration. `meta_error` returns the error in metadata of nodes, or "".
-    """
-    if error := _service_error(query, meta_error) or _dns_error(query.dns_ttl, duration_ns):
+def query_error(query: PreparedQuery) -> str:
+    """The error in a definition, or ""."""
+    if error := _service_error(query) or _dns_error(query.dns_ttl):
         return f"Invalid prepared query: {error}"
     if error := _template_error(query):
         return f"failed compiling template: {error}"
     return ""
 
 
-def _service_error(query: PreparedQuery, meta_error: Callable[[Mapping[str, str]], str]) -> str:
+def _service_error(query: PreparedQuery) -> str:
     if not query.name and not query.template.type and not query.session:
         return "Must be bound to a session"
     if query.token == HIDDEN_TOKEN:
@@ -227,14 +216,14 @@ def _service_error(query: PreparedQuery, meta_error: Callable[[Mapping[str, str]
     nearest = query.service.failover.nearest_n
     if nearest < 0:
         return f"Bad NearestN '{nearest}', must be >= 0"
-    return meta_error(query.service.node_meta or {})
+    return metadata_error(query.service.node_meta or {}, allow_reserved=True)
 
 
-def _dns_error(ttl: str, duration_ns: Callable[[str], int]) -> str:
+def _dns_error(ttl: str) -> str:
     if not ttl:
         return ""
     try:
-        ttl_ns = duration_ns(ttl)
+        ttl_ns = parse_duration(ttl)
     except ValueError as problem:
         return f"Bad DNS TTL '{ttl}': {problem}"
     return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else ""
@@ -330,65 +319,51 @@ def _map_texts(value: Any, change: Callable[[str, str], str], place: str) -> Any
     if isinstance(value, msgspec.Struct):
         names = value.__struct_fields__
         changed = {
-            name: _map_texts(getattr(value, name), change, f"{place}.{_api_name(name)}")
+            name: _map_texts(getattr(value, name), change, f"{place}.{spelled(name)}")
             for name in names
         }
         return msgspec.structs.replace(value, **changed)
     return value
 
 
-def _api_name(name: str) -> str:
-    """The name of a field in the API."""
-    return "".join({"ids": "IDs"}.get(word, word.capitalize()) for word in name.split("_"))
-
-
 # Queries
 
 
-class ListQueries(Query, tag="query-list", frozen=True, kw_only=True):
+class ListQueries(DiscoveryQuery, tag="query-list", frozen=True, kw_only=True):
     """All queries: `list[PreparedQuery]`, in the order of their ids."""
 
-    tells_consistency: ClassVar[bool] = True
+    waits_for = (table_topic("queries"),)
 
     def run(self, reader: Reader) -> tuple[int, list[PreparedQuery]]:
         return max_index(reader, _INDEX), list(QUERIES.scan(reader))
 
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("queries"),)
 
-
-class GetQuery(Query, tag="query-get", frozen=True, kw_only=True):
+class GetQuery(DiscoveryQuery, tag="query-get", frozen=True, kw_only=True):
     """The query with this id: `PreparedQuery | None`, or `Refused` if it is not a valid id."""
-
-    tells_consistency: ClassVar[bool] = True
 
     id: str
 
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
-        if isinstance(error := _id_error(self.id), Refused):
-            return 0, error
-        return max_index(reader, _INDEX), get_query(reader, self.id)
+        found = _find_query(reader, self.id)
+        return (0 if isinstance(found, Refused) else max_index(reader, _INDEX)), found
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (query_topic(self.id),)
 
 
-class ExplainQuery(Query, tag="query-explain", frozen=True, kw_only=True):
+class ExplainQuery(DiscoveryQuery, tag="query-explain", frozen=True, kw_only=True):
     """The query for a name or id, with its template rendered: `PreparedQuery | None | Refused`.
 
     Like `ExecuteQuery` it has no index, so it does not block.
     """
 
-    tells_consistency: ClassVar[bool] = True
+    waits_for = (table_topic("queries"),)
 
     name: str
     segment: str = ""
 
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
         return 0, resolve(reader, self.name, self.segment)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("queries"),)
 
 
 class Execution(msgspec.Struct, frozen=True):
@@ -398,15 +373,13 @@ class Execution(msgspec.Struct, frozen=True):
     instances: list[InstanceHealth]
 
 
-class ExecuteQuery(Query, tag="query-execute", frozen=True, kw_only=True):
+class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=True):
     """Run the query for a name or id: `Execution | None | Refused`.
 
     It has no index, so it does not block. `near` is the node by which to sort; if it is in the
     result, it comes first. "" uses the `near` of the query. `connect` returns the mesh proxies for
     the service, even if the query does not.
     """
-
-    tells_consistency: ClassVar[bool] = True
 
     name: str
     near: str = ""
@@ -462,20 +435,15 @@ def resolve(reader: Reader, name_or_id: str, segment: str) -> PreparedQuery | Re
         if query.template.type:
             return Refused("prepared query templates can only be resolved up by name, not by ID")
         return query
-    query = _by_name(reader, name_or_id)
+    name = fold(name_or_id)
+    pointer = NAMES.get(reader, name) or TEMPLATES.longest_prefix_of(reader, name)
+    query = None if pointer is None else get_query(reader, pointer.id)
     if query is None or not query.template.type:
         return query
     try:
         return render_template(query, name_or_id, segment)
     except ValueError as problem:
         return Refused(f"failed to render template: {problem}")
-
-
-def _by_name(reader: Reader, name: str) -> PreparedQuery | None:
-    pointer = NAMES.get(reader, fold(name))
-    if pointer is None:
-        pointer = TEMPLATES.longest_prefix_of(reader, fold(name))
-    return None if pointer is None else get_query(reader, pointer.id)
 
 
 #: The `near` node is put first if it is among this number of first instances after sorting.

@@ -142,7 +142,7 @@ class RecentChanges:
 
         def of_kind(kind: str, shown: str) -> Iterator[LastChange]:
             for name, index in self._last[kind].latest():
-                yield LastChange(shown, _bytes(name), index)
+                yield LastChange(shown, name if isinstance(name, bytes) else name.encode(), index)
 
         return merge(*starmap(of_kind, _SHOWN_KINDS.items()), key=lambda change: -change.index)
 
@@ -186,10 +186,6 @@ class LastChange(msgspec.Struct, frozen=True, array_like=True):
     index: int
 
 
-def _bytes(name: str | bytes) -> bytes:
-    return name if isinstance(name, bytes) else name.encode()
-
-
 class Changed(msgspec.Struct, frozen=True, array_like=True):
     """The changed items of each part up to `index`, as returned by `RecentChanges.after`."""
 
@@ -209,9 +205,6 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     index: int
     cluster_id: str = ""  # the cluster of `index`; "" if unknown
     parts: tuple[Followed, ...]
-
-    def run(self, reader: Reader) -> tuple[int, Changed]:
-        raise NotImplementedError("the answer is not in the store: see `find`")
 
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, Changed]:
         recent = machine.recent
@@ -247,14 +240,10 @@ LATEST_MAX: Final = 1000
 class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
     """The last changes, latest first. Only changes since the answering server started are known."""
 
-    limit: int
+    waits_for = (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))
 
-    def run(self, reader: Reader) -> tuple[int, list[LastChange]]:
-        raise NotImplementedError("the answer is not in the store: see `find`")
+    limit: int
 
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[LastChange]]:
         found = list(islice(machine.recent.latest(), max(0, min(self.limit, LATEST_MAX))))
         return max((change.index for change in found), default=0), found
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))

@@ -1,8 +1,8 @@
 """Encodes the results of commands and queries, for answers from another server.
 
-The return annotation of `apply` or `run` determines the decoder, so a new command or query needs no
-code here. Any result can be a `Refused` instead. Only the rows of a transaction need a special
-form: they are records of several types, which MessagePack does not distinguish.
+The return annotation of `apply`, `run`, `rows` or `find` determines the decoder, so a new command
+or query needs no code here. Any result can be a `Refused` instead. Only the rows of a transaction
+need a special form: they are records of several types, which MessagePack does not distinguish.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.errors import Corrupt
-from registry.state.base import Command, Query, Refused
+from registry.state.base import Command, Listing, Query, Refused
 from registry.state.txn import KvResult, TxnError, TxnOutcome
 from registry.values.catalog import Check, Node, Service
 
@@ -83,14 +83,21 @@ def decode_result(kind: type[Command] | type[Query], raw: bytes) -> Any:
 
 def result_type(kind: type[Command] | type[Query]) -> Any:
     """The type of the result of a command or query, without `Refused`."""
-    function: Callable[..., Any] = kind.apply if issubclass(kind, Command) else kind.run
-    found = typing.get_type_hints(function)["return"]
-    if issubclass(kind, Query):
-        _, found = typing.get_args(found)  # (index, value)
+    if issubclass(kind, Command):
+        found = _returned(kind.apply)
+    elif issubclass(kind, Listing):
+        found = types.GenericAlias(list, typing.get_args(_returned(kind.rows))[0])
+    else:  # (index, value)
+        _, found = typing.get_args(_returned(getattr(kind, "find", kind.run)))
     if typing.get_origin(found) in (typing.Union, types.UnionType):
         left = tuple(each for each in typing.get_args(found) if each is not Refused)
         return typing.Union[left]  # noqa: UP007 - built from a tuple
     return found
+
+
+def _returned(function: Callable[..., Any]) -> Any:
+    # Families cannot import `StateMachine`, the type of an argument of `find`.
+    return typing.get_type_hints(function, localns={"StateMachine": Any})["return"]
 
 
 @functools.cache

@@ -29,10 +29,10 @@ import msgspec
 from registry.state import kv
 from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold, get_check, get_node
-from registry.state.tables import Table, text_key, u64_row
+from registry.state.tables import Table, rows_under, text_key, u64_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
-from registry.storage.store import Reader, prefix_stop
+from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL
 from registry.values.durations import MILLISECOND
 from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
@@ -67,13 +67,6 @@ def on_session_end(listener: Callable[[Transaction, str], None]) -> None:
 # Ids and topics
 
 
-def session_key(session_id: str) -> str | Refused:
-    """The id in the form of the table's keys, or `Refused` if it is not a UUID."""
-    if error := loose_uuid_error(session_id):
-        return Refused(f"failed session lookup: index error: {error}")
-    return _normalized_id(session_id)
-
-
 def _normalized_id(session_id: str) -> str:
     return session_id.replace("-", "").lower()
 
@@ -91,8 +84,9 @@ def node_sessions_topic(node: str) -> Topic:
 
 def find_session(reader: Reader, session_id: str) -> Session | Refused | None:
     """The session, None if it does not exist, or `Refused` if the id is not a UUID."""
-    key = session_key(session_id)
-    return key if isinstance(key, Refused) else _sessions.get(reader, key)
+    if error := loose_uuid_error(session_id):
+        return Refused(f"failed session lookup: index error: {error}")
+    return _sessions.get(reader, _normalized_id(session_id))
 
 
 def sessions_of_node(reader: Reader, node: str) -> Iterator[Session]:
@@ -108,8 +102,8 @@ def _check_rows(node: str, check_id: str) -> bytes:
 
 
 def _sessions_under(reader: Reader, rows: bytes) -> Iterator[Session]:
-    for row, _ in reader.scan(rows, prefix_stop(rows)):
-        if (session := _sessions.get(reader, row[len(rows) :].decode())) is not None:
+    for key, _ in rows_under(reader, rows):
+        if (session := _sessions.get(reader, key.decode())) is not None:
             yield session
 
 
@@ -131,7 +125,10 @@ def invalidate_sessions_of_check(tx: Transaction, node: str, check_id: str) -> N
 def end_session(tx: Transaction, session: Session) -> None:
     """Delete the session, release or delete its keys, and call the listeners."""
     key = _normalized_id(session.id)
-    _delete_session(tx, key, session)
+    _sessions.delete(tx, key)
+    for table in _index_rows(tx, session):
+        tx.delete(table + key.encode())
+    _mark_changed(tx, key, session)
     delay_ms = min(session.lock_delay_ns // MILLISECOND, LOCK_DELAY_MAX_MS)
     until_ms = tx.now_ms + delay_ms if delay_ms > 0 else 0
     kv.release_keys(tx, session.id, kv.Release(session.behavior == DELETE, until_ms))
@@ -139,29 +136,19 @@ def end_session(tx: Transaction, session: Session) -> None:
         listener(tx, session.id)
 
 
-def _delete_session(tx: Transaction, key: str, session: Session) -> None:
-    _sessions.delete(tx, key)
-    tx.delete(_NODES + encode_parts(fold(session.node)) + key.encode())
-    for check_id in session.check_ids():
-        tx.delete(_check_rows(session.node, check_id) + key.encode())
+def _index_rows(tx: Transaction, session: Session) -> dict[bytes, bytes]:
+    """The rows of a session in the other tables. Its id must be appended to each key."""
+    rows = {_check_rows(session.node, check_id): b"" for check_id in session.check_ids()}
+    rows[_NODES + encode_parts(fold(session.node))] = b""
     if session.ttl_ns:
-        tx.delete(_RENEWALS + key.encode())
-    _mark_changed(tx, key, session)
-
-
-def _put_session(tx: Transaction, key: str, session: Session) -> None:
-    _sessions.put(tx, session, key)
-    tx.put(_NODES + encode_parts(fold(session.node)) + key.encode(), b"")
-    for check_id in session.check_ids():
-        tx.put(_check_rows(session.node, check_id) + key.encode(), b"")
-    if session.ttl_ns:
-        tx.put(_RENEWALS + key.encode(), encode_u64(tx.now_ms))
-    _mark_changed(tx, key, session)
+        rows[_RENEWALS] = encode_u64(tx.now_ms)
+    return rows
 
 
 def _mark_changed(tx: Transaction, key: str, session: Session) -> None:
-    tx.raise_index(_INDEX)
-    tx.touch(_session_topic(key), node_sessions_topic(session.node), table_topic("sessions"))
+    tx.mark_changed(
+        _INDEX, _session_topic(key), node_sessions_topic(session.node), table_topic("sessions")
+    )
 
 
 # Commands
@@ -189,27 +176,18 @@ class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
         return msgspec.structs.replace(self, now_ms=now_ms, id=str(uuid.uuid4()))
 
     def apply(self, tx: Transaction) -> Session | Refused:
-        session = Session(
-            id=self.id,
-            name=self.name,
-            node=self.node,
-            lock_delay_ns=self.lock_delay_ns,
-            behavior=self.behavior,
-            ttl=self.ttl,
-            ttl_ns=self.ttl_ns,
-            node_checks=self.node_checks,
-            service_checks=self.service_checks,
-            checks=self.checks,
-            create_index=tx.index,
-            modify_index=tx.index,
-        )
-        if refused := _session_error(tx, session):
+        session = tx.with_indexes(msgspec.convert(self, Session, from_attributes=True), None)
+        if refused := _session_refusal(tx, session):
             return refused
-        _put_session(tx, _normalized_id(session.id), session)
+        key = _normalized_id(session.id)
+        _sessions.put(tx, session, key)
+        for table, value in _index_rows(tx, session).items():
+            tx.put(table + key.encode(), value)
+        _mark_changed(tx, key, session)
         return session
 
 
-def _session_error(tx: Transaction, session: Session) -> Refused | None:
+def _session_refusal(tx: Transaction, session: Session) -> Refused | None:
     if session.behavior not in (RELEASE, DELETE):
         return Refused(f"Invalid Behavior setting '{session.behavior}'")
     if get_node(tx, session.node) is None:
@@ -284,18 +262,16 @@ class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
         return max_index(reader, _INDEX), [session] if session is not None else []
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        key = session_key(self.id)
-        return () if isinstance(key, Refused) else (_session_topic(key),)
+        return () if loose_uuid_error(self.id) else (_session_topic(_normalized_id(self.id)),)
 
 
 class SessionList(Query, tag="session-list", frozen=True, kw_only=True):
     """All sessions, in the order of their ids."""
 
+    waits_for = (table_topic("sessions"),)
+
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), list(_sessions.scan(reader))
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("sessions"),)
 
 
 class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
@@ -313,9 +289,8 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
 class SessionsWithTtl(Query, tag="session-ttl-list", frozen=True, kw_only=True):
     """All sessions that can expire. A new leader starts its timers with them."""
 
+    waits_for = (table_topic("sessions"),)
+
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         found = [session for session in _sessions.scan(reader) if session.ttl_ns]
         return max_index(reader, _INDEX), found
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("sessions"),)

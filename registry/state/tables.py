@@ -3,86 +3,60 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Generic, Protocol, TypeVar
+from os.path import commonprefix
+from typing import Generic, TypeVar
 
 import msgspec
 
+from registry.state.overlay import Overlay
 from registry.storage.keys import STATE, decode_part, decode_u64, encode_part, encode_parts
 from registry.storage.store import Reader, prefix_stop
 
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-class Writer(Reader, Protocol):
-    """Read and write access to the state, including the command's own changes."""
-
-    def put(self, key: bytes, value: bytes) -> None: ...
-    def delete(self, key: bytes) -> None: ...
-
-
 class Table(Generic[T]):
     """Records of one type under `s<name>00 00<key>`, in key order.
 
     The key consists of parts, encoded by `registry.storage.keys`. If the parts are in the order of
-    the most common listing, that listing is one range. With `raw_tail` the last part is stored
-    unencoded, so that a prefix of it is also a prefix of the stored key (KV needs that).
+    the most common listing, that listing is one range.
     """
 
-    __slots__ = ("_decode", "_encode", "name", "prefix", "raw_tail")
+    __slots__ = ("_encode", "decode", "prefix")
 
-    def __init__(self, name: str, record: type[T], *, raw_tail: bool = False) -> None:
-        self.name = name
+    def __init__(self, name: str, record: type[T]) -> None:
         self.prefix = STATE + encode_parts(name)
-        self.raw_tail = raw_tail
         self._encode = msgspec.msgpack.Encoder().encode
-        self._decode = msgspec.msgpack.Decoder(record).decode
+        self.decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(record).decode
 
     def key(self, *parts: str) -> bytes:
-        if self.raw_tail:
-            return (
-                self.prefix
-                + encode_parts(*parts[:-1])
-                + parts[-1].encode("utf-8", "surrogateescape")
-            )
         return self.prefix + encode_parts(*parts)
 
     def get(self, reader: Reader, *parts: str) -> T | None:
         raw = reader.get(self.key(*parts))
-        return None if raw is None else self._decode(raw)
+        return None if raw is None else self.decode(raw)
 
-    def decode(self, raw: bytes) -> T:
-        return self._decode(raw)
-
-    def put(self, writer: Writer, record: T, *parts: str) -> None:
+    def put(self, writer: Overlay, record: T, *parts: str) -> None:
         writer.put(self.key(*parts), self._encode(record))
 
-    def delete(self, writer: Writer, *parts: str) -> None:
+    def delete(self, writer: Overlay, *parts: str) -> None:
         writer.delete(self.key(*parts))
 
     def longest_prefix_of(self, reader: Reader, text: str) -> T | None:
         """The record whose key, a single part, is the longest prefix of `text`, or None."""
         plain = text.encode("utf-8", "surrogateescape")
         rows = prefixes_of(reader, self.prefix, plain, encode=encode_part, decode=decode_part)
-        return next((self._decode(raw) for raw in rows), None)
+        return next((self.decode(raw) for raw in rows), None)
 
-    def scan(
-        self, reader: Reader, *parts: str, reverse: bool = False, limit: int | None = None
-    ) -> Iterator[T]:
-        """The records whose key starts with these parts.
+    def scan(self, reader: Reader, *parts: str) -> Iterator[T]:
+        """The records whose key starts with these complete parts."""
+        start = self.key(*parts)
+        for _, raw in reader.scan(start, prefix_stop(start)):
+            yield self.decode(raw)
 
-        Parts must be complete, except a raw tail.
-        """
-        for _, raw in self.scan_raw(reader, *parts, reverse=reverse, limit=limit):
-            yield self._decode(raw)
-
-    def scan_raw(
-        self, reader: Reader, *parts: str, reverse: bool = False, limit: int | None = None
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """The encoded records with their keys. The keys do not include the table's prefix."""
-        start = self.key(*parts) if parts else self.prefix
-        cut = len(self.prefix)
-        for key, raw in reader.scan(start, prefix_stop(start), reverse=reverse, limit=limit):
-            yield key[cut:], raw
+    def containing(self, reader: Reader, wanted: bytes) -> list[T]:
+        """The records whose encoded form contains these bytes. The others are not decoded."""
+        return [self.decode(raw) for _, raw in rows_under(reader, self.prefix) if wanted in raw]
 
 
 def rows_under(
@@ -119,13 +93,7 @@ def prefixes_of(
         else:
             # If a longer prefix of `rest` existed, the scan would have returned it instead of this
             # key.
-            rest = _common_prefix(rest, key)
-
-
-def _common_prefix(one: bytes, other: bytes) -> bytes:
-    pairs = enumerate(zip(one, other, strict=False))
-    end = next((at for at, (a, b) in pairs if a != b), min(len(one), len(other)))
-    return one[:end]
+            rest = commonprefix([rest, key]) or b""  # noqa: RUF071 - keys, not paths
 
 
 # Readers of rows without a `Table`, for `PLAIN_ROWS` (`registry.state.backup.rows`).

@@ -21,9 +21,9 @@ import msgspec
 
 from registry.state.base import Query, Transaction
 from registry.state.level import has_level
-from registry.state.topics import Topic
+from registry.state.tables import rows_under
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
-from registry.storage.store import Reader, prefix_stop
+from registry.storage.store import Reader
 
 GAP_MS: Final = 5_000
 
@@ -35,7 +35,6 @@ _PRECISION: Final = 50
 THINNED_EVERY: Final = 128
 
 _TIMES = STATE + encode_parts("times")
-_TIMES_STOP = prefix_stop(_TIMES) or b""
 _LAST_TABLE = STATE + encode_parts("times-last")
 _LAST = _LAST_TABLE + b"row"
 
@@ -81,11 +80,15 @@ def note_time(tx: Transaction) -> None:
         _thin(tx)
 
 
+def _rows(reader: Reader) -> list[tuple[int, int]]:
+    return [(decode_u64(index), decode_u64(ms)) for index, ms in rows_under(reader, _TIMES)]
+
+
 def _thin(tx: Transaction) -> None:
-    (_, before), *rows = [(key, decode_u64(raw)) for key, raw in tx.scan(_TIMES, _TIMES_STOP)]
-    for (key, ms), (_, after) in pairwise(rows):
+    (_, before), *rows = _rows(tx)
+    for (index, ms), (_, after) in pairwise(rows):
         if abs(after - before) < (tx.now_ms - ms) / _PRECISION:
-            tx.delete(key)
+            tx.delete(_TIMES + encode_u64(index))
         else:
             before = ms
 
@@ -98,11 +101,5 @@ class ChangeTimes(Query, tag="change-times", frozen=True, kw_only=True):
     """
 
     def run(self, reader: Reader) -> tuple[int, list[tuple[int, int]]]:
-        rows = [
-            (decode_u64(key[len(_TIMES) :]), decode_u64(raw))
-            for key, raw in reader.scan(_TIMES, _TIMES_STOP)
-        ]
+        rows = _rows(reader)
         return rows[-1][0] if rows else 0, rows
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()  # blocking reads of this query are not supported

@@ -12,6 +12,7 @@ waiting prefix has.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
@@ -65,7 +66,7 @@ class TopicHub:
 
     def __init__(self) -> None:
         self._waiters: dict[Topic, dict[Waiter, None]] = {}
-        self._prefix_lengths: dict[int, int] = {}  # length -> number of waiting prefixes
+        self._prefix_lengths: Counter[int] = Counter()  # length -> number of waiting prefixes
         self._listeners: list[Callable[[frozenset[Topic]], None]] = []
 
     @contextmanager
@@ -96,9 +97,8 @@ class TopicHub:
         for listener in self._listeners:
             listener(topics)
         if ALL in topics:
-            for waiters in self._waiters.values():
-                for waiter in waiters:
-                    waiter.event.set()
+            for topic in self._waiters:
+                self._wake(topic)
             return
         for topic in topics:
             if topic[0] == "kv-tree":
@@ -115,24 +115,21 @@ class TopicHub:
         """Wake waiters for keys in the tree, and for prefixes inside or above it."""
         self._wake(ANY_TREE)
         length = len(prefix)
-        for topic, waiters in self._waiters.items():
+        for topic in self._waiters:
             kind, name = topic[0], topic[-1]
             is_under = kind in ("kv", "kv-prefix") and name[:length] == prefix
             if is_under or (kind == "kv-prefix" and prefix[: len(name)] == name):
-                for waiter in waiters:
-                    waiter.event.set()
+                self._wake(topic)
 
     def _wake(self, topic: Topic) -> None:
-        if waiters := self._waiters.get(topic):
-            for waiter in waiters:
-                waiter.event.set()
+        for waiter in self._waiters.get(topic, ()):
+            waiter.event.set()
 
     def _add(self, waiter: Waiter) -> None:
         for topic in waiter.topics:
             self._waiters.setdefault(topic, {})[waiter] = None
             if topic[0] == "kv-prefix":
-                length = len(topic[1])
-                self._prefix_lengths[length] = self._prefix_lengths.get(length, 0) + 1
+                self._prefix_lengths[len(topic[1])] += 1
 
     def _remove(self, waiter: Waiter) -> None:
         for topic in waiter.topics:

@@ -19,8 +19,8 @@ from registry.state.catalog import commands as catalog
 from registry.state.catalog.records import get_check, get_node, get_node_by_id, get_service
 from registry.state.kv import KvEntry
 from registry.state.level import has_level
-from registry.state.topics import Topic
-from registry.storage.store import Reader, prefix_stop
+from registry.state.tables import rows_under
+from registry.storage.store import Reader
 from registry.values.bounds import Bound, Unsigned
 from registry.values.catalog import Check, Node, Service
 from registry.values.quote import quote
@@ -147,9 +147,6 @@ class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
             return 0, TxnOutcome(errors=(TxnError(OPERATIONS_MAX, TOO_MANY),))
         return 0, _run(Transaction(reader), self.operations)
 
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()
-
 
 def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome | None:
     """The error if all get-tree operations together read more than is allowed, or None."""
@@ -162,8 +159,7 @@ def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> T
         return None
     keys, size = 0, 0
     for place, prefix in trees:
-        start = kv.ENTRIES + prefix
-        for _, raw in tx.scan(start, prefix_stop(start)):
+        for _, raw in rows_under(tx, kv.ENTRIES, prefix):
             keys, size = keys + 1, size + len(raw)
             if keys > READ_KEYS_MAX or size > READ_BYTES_MAX:
                 what = (

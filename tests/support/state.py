@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
+from registry.state.backup.dump import STATE_STOP
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.base import Command, Query
 from registry.state.machine import StateMachine, encode_command
+from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
-from registry.storage.store import Store
+from registry.storage.store import Reader, Store
 
 #: The initial time of a replica: milliseconds since 1970, a day in 2023.
 START_MS = 1_700_000_000_000
@@ -71,4 +74,9 @@ class Replica:
         return self.apply(self.stage(dump))
 
     def checksum(self) -> str:
-        return self.machine.checksum(self.machine.reader)
+        return checksum(self.machine.reader)
+
+
+def checksum(reader: Reader) -> str:
+    """SHA-256 of the state that `reader` sees. Servers with the same log have the same one."""
+    return hashlib.sha256(repr(list(reader.scan(STATE, STATE_STOP))).encode()).hexdigest()

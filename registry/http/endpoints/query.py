@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -66,8 +65,7 @@ from registry.state.prepared import (
     modifiable,
     query_error,
 )
-from registry.values.catalog import metadata_error
-from registry.values.durations import MILLISECOND, parse_duration
+from registry.values.durations import MILLISECOND
 from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery
 from registry.values.quote import quote
 
@@ -232,12 +230,8 @@ def _has_body(request: ApiRequest) -> bool:
     return length != "0" or "transfer-encoding" in request.headers
 
 
-def _definition_error(query: PreparedQuery) -> str:
-    return query_error(query, parse_duration, partial(metadata_error, allow_reserved=True))
-
-
 def _validate_definition(query: PreparedQuery) -> None:
-    if error := _definition_error(query):
+    if error := query_error(query):
         raise HttpError(500, error)
 
 
@@ -342,7 +336,7 @@ async def update(request: ApiRequest) -> ApiResponse:
     query = await _read_definition(request, required=False)
     datacenter(request)
     query = msgspec.structs.replace(query, id=valid_text(request.argument))
-    if _definition_error(query):
+    if query_error(query):
         # Report an unknown id before errors in the definition.
         await _require_known(request, query.id)
         _validate_definition(query)

@@ -16,12 +16,12 @@ from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from registry.config.absent_features import absence_reason, is_absent
-from registry.config.api_names import spelled
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import DURATION
 from registry.http.params import decode_json
 from registry.state.base import Command
+from registry.values.absent_features import absence_reason, is_absent
+from registry.values.api_names import spelled
 from registry.values.bounds import Unsigned
 from registry.values.durations import parse_duration
 

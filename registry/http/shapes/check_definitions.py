@@ -6,7 +6,6 @@ from typing import Any
 
 from msgspec.structs import fields
 
-from registry.config.api_names import spelled
 from registry.http.shapes.body_readers import (
     Field,
     duration,
@@ -18,6 +17,7 @@ from registry.http.shapes.body_readers import (
     texts,
     unsigned,
 )
+from registry.values.api_names import spelled
 from registry.values.catalog import CheckSpec
 from registry.values.durations import format_duration
 

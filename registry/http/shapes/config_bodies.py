@@ -16,11 +16,11 @@ from functools import cache
 from math import isfinite
 from typing import Any, Final, NamedTuple
 
-from registry.config.absent_features import is_absent
 from registry.goflags import BOOLEANS
 from registry.http.operations import DURATION
 from registry.http.shapes.body_readers import BodyError, JsonReader, reader
 from registry.state.mesh.settings import ENTRY_KINDS, SETTINGS, Setting, folded
+from registry.values.absent_features import is_absent
 from registry.values.durations import format_duration, parse_duration
 from registry.values.quote import quote
 

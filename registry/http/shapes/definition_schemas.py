@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from registry.config.api_names import spelled
 from registry.config.check_types import builtin_types
 from registry.config.definition_reader import HTTP_MEMBERS
 from registry.http.operations import DURATION, TEXT
+from registry.values.api_names import spelled
 
 #: Type of a field -> its schema. Objects with fields of their own are in `HTTP_MEMBERS`.
 _KINDS: Final[Mapping[str, Any]] = {

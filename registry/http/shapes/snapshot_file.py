@@ -114,7 +114,7 @@ def read_archive(archive: IO[bytes], pace: Pace) -> IO[bytes]:
     try:
         _verify(*_members(archive, state, pace))
         state.seek(0)
-        for _ in RowReader(KEEPERS).check(pace.through(read_dump(_pieces(state)))):
+        for _ in RowReader(KEEPERS).validate_rows(pace.through(read_dump(_pieces(state)))):
             """Iterating validates each row."""
     except BaseException:
         state.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.config.api_names import spelled
+from registry.values.api_names import spelled
 
 
 class View(msgspec.Struct, frozen=True, gc=False, rename=spelled):

@@ -115,34 +115,28 @@ def _pairs(frame: bytes) -> Iterator[Pair]:
 
 def _frames(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield whole frames with their headers. The chunks may be split anywhere."""
-    rest = bytearray()
-    expected_magic = True
-    for chunk in chunks:
-        rest += chunk
-        if expected_magic:
-            if len(rest) < len(_MAGIC):
-                continue
-            if rest[: len(_MAGIC)] != _MAGIC:
-                raise BadDump("not a state dump, or a state dump of another version")
-            del rest[: len(_MAGIC)]
-            expected_magic = False
-        while (frame := _next_frame(rest)) is not None:
-            yield frame
-            del rest[: len(frame)]
-    if rest or expected_magic:
-        raise BadDump("the state dump ends in the middle of a frame")
+    source, rest = iter(chunks), bytearray()
 
+    def has(size: int) -> bool:
+        while len(rest) < size and (chunk := next(source, None)) is not None:
+            rest.extend(chunk)
+        return len(rest) >= size
 
-def _next_frame(rest: bytearray) -> bytes | None:
-    if len(rest) < _FRAME.size:
-        return None
-    length, checksum = _FRAME.unpack_from(rest)
-    if length > _FRAME_BYTES_MAX:
-        raise BadDump(f"the state dump has a frame of {length} bytes, which is too long")
-    end = _FRAME.size + length
-    if len(rest) < end:
-        return None
-    frame = bytes(memoryview(rest)[:end])
-    if crc32(memoryview(frame)[_FRAME.size :]) != checksum:
-        raise BadDump("a frame of the state dump has a wrong checksum")
-    return frame
+    def take(size: int) -> bytes:
+        if not has(size):
+            raise BadDump("the state dump ends in the middle of a frame")
+        taken = bytes(memoryview(rest)[:size])
+        del rest[:size]
+        return taken
+
+    if take(len(_MAGIC)) != _MAGIC:
+        raise BadDump("not a state dump, or a state dump of another version")
+    while has(1):
+        header = take(_FRAME.size)
+        length, checksum = _FRAME.unpack(header)
+        if length > _FRAME_BYTES_MAX:
+            raise BadDump(f"the state dump has a frame of {length} bytes, which is too long")
+        payload = take(length)
+        if crc32(payload) != checksum:
+            raise BadDump("a frame of the state dump has a wrong checksum")
+        yield header + payload

@@ -10,16 +10,13 @@ import hashlib
 
 import msgspec
 
+from registry.state.backup.restore import APPLIED, CONFLICT, OLD_PIECES
 from registry.state.base import Command, Refused, Transaction
+from registry.state.tables import rows_under
 from registry.state.topics import ALL
-from registry.storage.keys import STATE, encode_parts, encode_u64
+from registry.storage.keys import STATE, encode_u64
 from registry.storage.store import prefix_stop
 from registry.values.bounds import Unsigned
-
-_STAGED = STATE + encode_parts("restore")
-_STOP = prefix_stop(STATE) or b""
-
-_APPLIED = STATE + encode_parts("applied")
 
 _pairs_decoder = msgspec.msgpack.Decoder(list[bytes])
 
@@ -35,8 +32,8 @@ class StageRestore(Command, frozen=True, kw_only=True, tag="restore-stage"):
 
     def apply(self, tx: Transaction) -> None:
         if self.number == 0:
-            _drop(tx, _STAGED, prefix_stop(_STAGED) or b"")
-        tx.put(_STAGED + encode_u64(self.number), self.pairs)
+            _drop(tx, OLD_PIECES)
+        tx.put(OLD_PIECES + encode_u64(self.number), self.pairs)
 
 
 class FinishRestore(Command, frozen=True, kw_only=True, tag="restore-finish"):
@@ -46,27 +43,20 @@ class FinishRestore(Command, frozen=True, kw_only=True, tag="restore-finish"):
     sha256: str
 
     def apply(self, tx: Transaction) -> Refused | None:
-        pieces = [value for _, value in tx.scan(_STAGED, prefix_stop(_STAGED) or b"")]
-        if len(pieces) != self.count or digest(pieces) != self.sha256:
-            return Refused("another restore came in between; nothing was restored", "conflict")
-        _drop(tx, STATE, _STOP)
+        pieces = [value for _, value in rows_under(tx, OLD_PIECES)]
+        if len(pieces) != self.count or hashlib.sha256(b"".join(pieces)).hexdigest() != self.sha256:
+            return CONFLICT
+        _drop(tx, STATE)
         for piece in pieces:
             pairs = _pairs_decoder.decode(piece)
             for key, value in zip(pairs[::2], pairs[1::2], strict=True):
-                if key != _APPLIED and not key.startswith(_STAGED):
+                if key != APPLIED and not key.startswith(OLD_PIECES):
                     tx.put(key, value)
         tx.touch(ALL)
         return None
 
 
-def digest(pieces: list[bytes]) -> str:
-    whole = hashlib.sha256()
-    for piece in pieces:
-        whole.update(piece)
-    return whole.hexdigest()
-
-
-def _drop(tx: Transaction, start: bytes, stop: bytes) -> None:
-    for key in [key for key, _ in tx.scan(start, stop)]:
-        if key != _APPLIED:
+def _drop(tx: Transaction, prefix: bytes) -> None:
+    for key in [key for key, _ in tx.scan(prefix, prefix_stop(prefix))]:
+        if key != APPLIED:
             tx.delete(key)

@@ -33,7 +33,7 @@ import msgspec
 
 from registry.background import Pace
 from registry.errors import StorageError
-from registry.state.backup.dump import STATE_STOP, BadDump, Pair, read_dump
+from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
 from registry.state.backup.rows import INDEX_MAX, RowReader
 from registry.state.base import Command, Refused, Transaction
 from registry.state.tables import any_row
@@ -50,17 +50,18 @@ TOPIC: Final[Topic] = table_topic("restore")
 
 # Rows of the state machine itself. The switch keeps them, and does not restore those in a backup.
 # All except the first start with "restore".
-_APPLIED = STATE + encode_parts("applied")
+APPLIED = STATE + encode_parts("applied")
 _RESTORE_ROWS, _RESTORE_ROWS_STOP = STATE + b"restore", STATE + b"restorf"
 _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
 _INDEXES = STATE + encode_parts("restored-indexes")
+_OWN_ROWS = (_RESTORE_ROWS, APPLIED)
 
-_PIECES_V1 = STATE + encode_parts("restore")  # used by `old_commands`
+OLD_PIECES = STATE + encode_parts("restore")  # used by `old_commands`
 
 PLAIN_ROWS: Final = dict.fromkeys(
-    (_APPLIED, _PIECES, _PROGRESS, _INDEXES, _PIECES_V1),
+    (APPLIED, _PIECES, _PROGRESS, _INDEXES, OLD_PIECES),
     any_row,
 )
 
@@ -179,20 +180,15 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
         return Refused("a restore cannot be part of another command")
 
 
-#: The first bytes of every encoded `SwitchState`, and of no other command.
-_SWITCH_PREFIX: Final = _encode({"type": "restore-switch"})[1:]
+#: What every encoded `SwitchState`, and no other command, has after its first byte.
+SWITCH_PREFIX: Final = _encode({"type": "restore-switch"})[1:]
 
 
 _decode_switch = msgspec.msgpack.Decoder(SwitchState).decode
 
 
 def parse_switch(command: bytes) -> SwitchState | None:
-    """Decode a command if it is a `SwitchState`, else return None.
-
-    For other commands it only compares the first bytes.
-    """
-    if not command.startswith(_SWITCH_PREFIX, 1):
-        return None
+    """Decode a command if it is a `SwitchState`, else return None."""
     try:
         return _decode_switch(command)
     except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -251,8 +247,8 @@ class Restores:
         if pace is not None:
             pairs = pace.through(pairs)
         if rows is not None:
-            pairs = rows.check(pairs)
-        staged = self._store.stage(pair for pair in pairs if not _is_machine_row(pair))
+            pairs = rows.validate_rows(pairs)
+        staged = self._store.stage(pair for pair in pairs if not pair[0].startswith(_OWN_ROWS))
         former, self._prepared = self._prepared, (progress.digest, staged)
         if former is not None:
             former[1].discard()
@@ -286,13 +282,9 @@ class Restores:
         self._store.replace(before, staged)
         after = Batch()
         after.delete_range(_RESTORE_ROWS, _RESTORE_ROWS_STOP)
-        after.put(_APPLIED, encode_u64(switching.log_index))
+        after.put(APPLIED, encode_u64(switching.log_index))
         after.put(_INDEXES, _encode(switching.indexes))
         self._store.write(after)
-
-
-def _is_machine_row(pair: Pair) -> bool:
-    return pair[0].startswith((_RESTORE_ROWS, _APPLIED))
 
 
 def _pieces(reader: Reader, count: int) -> Iterator[bytes]:

@@ -48,7 +48,7 @@ class RowReader:
                 if isinstance(value, Table):
                     self._tables[value.prefix] = _record_reader(value)
 
-    def check(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
+    def validate_rows(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
         """Yield the same pairs. Raises `BadRow` at the first invalid one."""
         for key, value in pairs:
             end = key.find(b"\x00\x00") + 2
@@ -68,8 +68,7 @@ class RowReader:
 
 def _record_reader(table: Table[Any]) -> ReadRow:
     def read(key: bytes, value: bytes) -> int:
-        if not table.raw_tail:
-            key.decode()
+        key.decode()
         return getattr(table.decode(value), "modify_index", 0)
 
     return read

@@ -288,8 +288,7 @@ def _store_node(tx: Transaction, node: Node) -> None:
     if node.id:
         NODE_IDS.put(tx, NodeName(node.node), fold(node.id))
     NODES.put(tx, node, fold(node.node))
-    tx.raise_index("nodes")
-    tx.touch(table_topic("nodes"), node_topic(node.node))
+    tx.mark_changed("nodes", table_topic("nodes"), node_topic(node.node))
     for name in _service_names_on(tx, node.node):
         _mark_instances_changed(tx, name)
 
@@ -311,8 +310,7 @@ def delete_node(tx: Transaction, name: str) -> None:
     if node.id:
         NODE_IDS.delete(tx, fold(node.id))
     NODES.delete(tx, fold(name))
-    tx.raise_index("nodes")
-    tx.touch(table_topic("nodes"), node_topic(name))
+    tx.mark_changed("nodes", table_topic("nodes"), node_topic(name))
     sessions.invalidate_sessions_of_node(tx, name)
 
 
@@ -348,8 +346,7 @@ def _store_service(tx: Transaction, service: Service, existing: Service | None) 
     if destination := connect_destination(service):
         CONNECT.put(tx, Pointer(service.node, service.id), fold(destination), *key)
         tx.touch(connect_topic(destination))
-    tx.raise_index("services")
-    tx.touch(table_topic("services"), node_services_topic(service.node))
+    tx.mark_changed("services", table_topic("services"), node_services_topic(service.node))
     _mark_instances_changed(tx, service.name)
 
 
@@ -384,9 +381,8 @@ def delete_service(tx: Transaction, node: str, service_id: str) -> None:
         delete_check(tx, node, check.check_id)
     SERVICES.delete(tx, fold(node), fold(service_id))
     _unlink_destination(tx, service)
-    tx.raise_index("checks")
-    tx.raise_index("services")
-    tx.touch(table_topic("services"), node_services_topic(node))
+    tx.mark_changed("checks")
+    tx.mark_changed("services", table_topic("services"), node_services_topic(node))
     _unlink_instance(tx, service)
 
 
@@ -402,8 +398,7 @@ def _unlink_instance(tx: Transaction, service: Service) -> None:
         _mark_instances_changed(tx, name)
         return
     tx.drop_index(service_index(name))
-    tx.raise_index(EXTINCTION_INDEX)
-    tx.touch(service_topic(name), instances_topic(name))
+    tx.mark_changed(EXTINCTION_INDEX, service_topic(name), instances_topic(name))
 
 
 # Checks
@@ -485,8 +480,12 @@ def _unlink_check(tx: Transaction, check: Check) -> None:
 
 def _mark_check_changed(tx: Transaction, check: Check) -> None:
     """Raise the indexes and touch the topics of all answers that show this check."""
-    tx.raise_index("checks")
-    tx.touch(table_topic("checks"), node_checks_topic(check.node), state_checks_topic(check.status))
+    tx.mark_changed(
+        "checks",
+        table_topic("checks"),
+        node_checks_topic(check.node),
+        state_checks_topic(check.status),
+    )
     if check.service_name:
         tx.touch(service_checks_topic(check.service_name))
     if not check.service_id:
@@ -506,7 +505,7 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> None:
     CHECKS.delete(tx, fold(node), fold(check_id))
     _mark_check_changed(tx, check)
     if not check.service_id:
-        tx.raise_index("services")  # as in Consul, although the services are the same
+        tx.mark_changed("services")  # as in Consul, although the services are the same
     sessions.invalidate_sessions_of_check(tx, node, check_id)
 
 
@@ -523,8 +522,7 @@ def _is_same(new: Any, old: Any) -> bool:
 
 def _mark_service_changed(tx: Transaction, name: str) -> None:
     """Raise the index of a service's health and wake its readers."""
-    tx.raise_index(service_index(name))
-    tx.touch(service_topic(name))
+    tx.mark_changed(service_index(name), service_topic(name))
 
 
 def _mark_instances_changed(tx: Transaction, name: str) -> None:

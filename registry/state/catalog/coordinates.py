@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from functools import cache
+from typing import Any
 
 import msgspec
 
@@ -19,7 +20,6 @@ from registry.storage.store import Reader
 from registry.values.coordinates import Coordinate
 
 _INDEX = "coordinates"
-_T = TypeVar("_T")
 
 
 class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,7 +47,7 @@ class UpdateCoordinates(Command, tag="coordinate-update", frozen=True, kw_only=T
             if get_node(tx, update.node) is not None:
                 COORDINATES.put(tx, update, fold(update.node), update.segment)
                 tx.touch(coordinate_topic(update.node), table_topic("coordinates"))
-        tx.raise_index(_INDEX)
+        tx.mark_changed(_INDEX)
         return True
 
 
@@ -55,18 +55,16 @@ def delete_coordinates(tx: Transaction, node: str) -> None:
     """Delete the coordinates of a node that is being removed."""
     for known in list(COORDINATES.scan(tx, fold(node))):
         COORDINATES.delete(tx, fold(node), known.segment)
-        tx.raise_index(_INDEX)
-        tx.touch(coordinate_topic(node), table_topic("coordinates"))
+        tx.mark_changed(_INDEX, coordinate_topic(node), table_topic("coordinates"))
 
 
 class ListCoordinates(Query, tag="coordinate-nodes", frozen=True, kw_only=True):
     """The coordinates of all nodes: `list[NodeCoordinate]`, by node name."""
 
+    waits_for = (table_topic("coordinates"),)
+
     def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         return max_index(reader, _INDEX), list(COORDINATES.scan(reader))
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("coordinates"),)
 
 
 class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
@@ -91,15 +89,12 @@ def sort_by_distance(
     source = _coordinates_by_segment(reader, near) if near else {}
     if not source:
         return
-    known: dict[str, float] = {}
 
-    def key(item: _T) -> float:
-        node = node_of(item)
-        if node not in known:
-            known[node] = _distance_between(source, _coordinates_by_segment(reader, node))
-        return known[node]
+    @cache
+    def distance_to(node: str) -> float:
+        return _distance_between(source, _coordinates_by_segment(reader, node))
 
-    items.sort(key=key)
+    items.sort(key=lambda item: distance_to(node_of(item)))
 
 
 def _coordinates_by_segment(reader: Reader, node: str) -> dict[str, Coordinate]:

@@ -15,8 +15,6 @@ import msgspec
 
 from registry.state.base import MemoryQuery
 from registry.state.catalog.records import get_check
-from registry.state.topics import Topic
-from registry.storage.store import Reader
 
 if TYPE_CHECKING:
     from registry.state.machine import StateMachine
@@ -76,9 +74,6 @@ class FlappingChecks(MemoryQuery, tag="flapping-checks", frozen=True, kw_only=Tr
 
     now_ms: int
 
-    def run(self, reader: Reader) -> tuple[int, list[FlappingCheck]]:
-        raise NotImplementedError("the changes are not in the store: see `find`")
-
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[FlappingCheck]]:
         found = [
             FlappingCheck(
@@ -93,6 +88,3 @@ class FlappingChecks(MemoryQuery, tag="flapping-checks", frozen=True, kw_only=Tr
             if (check := get_check(machine.reader, node, check_id)) is not None
         ]
         return 0, sorted(found, key=lambda each: (-each.changes, each.node, each.check_id))
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return ()

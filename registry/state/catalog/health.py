@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import groupby
-from typing import ClassVar
 
 import msgspec
 
-from registry.state.base import Listing, Query, max_index
+from registry.state.base import DiscoveryQuery, Listing, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
     find_instances,
@@ -61,10 +60,8 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     checks: list[Check]
 
 
-class NodeChecks(Query, tag="health-node", frozen=True, kw_only=True):
+class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
     """All checks on a node: `list[Check]`, in the order of their ids."""
-
-    tells_consistency: ClassVar[bool] = True
 
     node: str
 
@@ -75,10 +72,8 @@ class NodeChecks(Query, tag="health-node", frozen=True, kw_only=True):
         return (node_checks_topic(self.node),)
 
 
-class ServiceChecks(Query, tag="health-checks", frozen=True, kw_only=True):
+class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=True):
     """The checks of a service's instances: `list[Check]`."""
-
-    tells_consistency: ClassVar[bool] = True
 
     name: str
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -86,33 +81,24 @@ class ServiceChecks(Query, tag="health-checks", frozen=True, kw_only=True):
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
-        checks = list(_of_nodes(reader, found, self.node_meta))
-        coordinates.sort_by_distance(reader, self.near, checks, lambda check: check.node)
-        return max_index(reader, "checks", *(("nodes",) if self.node_meta else ())), checks
+        return _selected(reader, found, self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         by_meta = (table_topic("nodes"),) if self.node_meta else ()
         return (service_checks_topic(self.name), *by_meta)
 
 
-class ChecksInState(Query, tag="health-state", frozen=True, kw_only=True):
+class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=True):
     """The checks in a state, or all checks for the state "any": `list[Check]`."""
-
-    tells_consistency: ClassVar[bool] = True
 
     state: str
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
-        checks = list(_of_nodes(reader, self._found(reader), self.node_meta))
-        coordinates.sort_by_distance(reader, self.near, checks, lambda check: check.node)
-        return max_index(reader, "checks", *(("nodes",) if self.node_meta else ())), checks
-
-    def _found(self, reader: Reader) -> Iterator[Check]:
         if self.state == ANY_STATE:
-            return CHECKS.scan(reader)
-        return _resolved(reader, CHECKS_BY_STATE.scan(reader, self.state))
+            return _selected(reader, CHECKS.scan(reader), self)
+        return _selected(reader, _resolved(reader, CHECKS_BY_STATE.scan(reader, self.state)), self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         any_state = self.state == ANY_STATE
@@ -120,15 +106,13 @@ class ChecksInState(Query, tag="health-state", frozen=True, kw_only=True):
         return (own, *((table_topic("nodes"),) if self.node_meta else ()))
 
 
-class ServiceHealth(Query, tag="health-service", frozen=True, kw_only=True):
+class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=True):
     """The instances of a service with their checks: `list[InstanceHealth]`.
 
     With `tags`, only instances that have all these tags; None does not filter. `passing_only` omits
     an instance if any check of it or of its node is not passing. `connect` returns the mesh proxies
     for the service instead.
     """
-
-    tells_consistency: ClassVar[bool] = True
 
     name: str
     tags: tuple[str, ...] | None = None
@@ -158,8 +142,7 @@ class ServiceHealth(Query, tag="health-service", frozen=True, kw_only=True):
 class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     """Every instance of every service with its checks: `list[InstanceHealth]`, by service name."""
 
-    def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
-        return super().run(reader)
+    waits_for = tuple(map(table_topic, _TABLES))
 
     def rows(self, reader: Reader) -> Generator[InstanceHealth, None, int]:
         of_node = _node_reader(reader)
@@ -170,9 +153,6 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
 
     def index(self, reader: Reader) -> int:
         return max_index(reader, *_TABLES)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return tuple(map(table_topic, _TABLES))
 
 
 class NodeOverview(msgspec.Struct, frozen=True, gc=False):
@@ -187,9 +167,6 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
     """Nodes with their services and checks: `list[NodeOverview]`. All nodes if `node` is ""."""
 
     node: str = ""
-
-    def run(self, reader: Reader) -> tuple[int, list[NodeOverview]]:
-        return super().run(reader)
 
     def rows(self, reader: Reader) -> Generator[NodeOverview, None, int]:
         one = get_node(reader, self.node) if self.node else None
@@ -263,17 +240,16 @@ def _resolved(reader: Reader, pointers: Iterable[Pointer]) -> Iterator[Check]:
             yield check
 
 
-def _of_nodes(
-    reader: Reader, checks: Iterable[Check], node_meta: dict[str, str]
-) -> Iterator[Check]:
-    """The checks whose node has every key/value pair of `node_meta`."""
-    if not node_meta:
-        yield from checks
-        return
-    fits: dict[str, bool] = {}
-    for check in checks:
-        if check.node not in fits:
-            node = get_node(reader, check.node)
-            fits[check.node] = node is not None and has_meta(node.meta, node_meta)
-        if fits[check.node]:
-            yield check
+def _selected(
+    reader: Reader, found: Iterable[Check], query: ServiceChecks | ChecksInState
+) -> tuple[int, list[Check]]:
+    """The index, and the checks whose node has every pair of `node_meta`, sorted by `near`."""
+
+    @cache
+    def fits(name: str) -> bool:
+        node = get_node(reader, name)
+        return node is not None and has_meta(node.meta, query.node_meta)
+
+    checks = [check for check in found if not query.node_meta or fits(check.node)]
+    coordinates.sort_by_distance(reader, query.near, checks, lambda check: check.node)
+    return max_index(reader, "checks", *(("nodes",) if query.node_meta else ())), checks

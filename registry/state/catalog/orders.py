@@ -78,8 +78,7 @@ def orders_topic(node: str) -> Topic:
 
 
 def _mark_changed(tx: Transaction, node: str) -> None:
-    tx.raise_index(_INDEX)
-    tx.touch(orders_topic(node))
+    tx.mark_changed(_INDEX, orders_topic(node))
 
 
 def store_order(tx: Transaction, node: str, service_id: str, kind: str, reason: str) -> None:

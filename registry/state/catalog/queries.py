@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import ClassVar
 
 import msgspec
 
-from registry.state.base import Query, max_index
+from registry.state.base import DiscoveryQuery, Query, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
     find_instances,
@@ -56,10 +55,10 @@ class NodeServicesResult(msgspec.Struct, frozen=True):
     services: list[Service]
 
 
-class ListNodes(Query, tag="catalog-nodes", frozen=True, kw_only=True):
+class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     """The nodes that have every key/value pair of `node_meta`: `list[Node]`."""
 
-    tells_consistency: ClassVar[bool] = True
+    waits_for = (table_topic("nodes"),)
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
@@ -69,14 +68,9 @@ class ListNodes(Query, tag="catalog-nodes", frozen=True, kw_only=True):
         coordinates.sort_by_distance(reader, self.near, nodes, lambda node: node.node)
         return max_index(reader, "nodes"), nodes
 
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("nodes"),)
 
-
-class ListServices(Query, tag="catalog-services", frozen=True, kw_only=True):
+class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=True):
     """The service names with the tags of their instances: `dict[str, list[str]]`, sorted."""
-
-    tells_consistency: ClassVar[bool] = True
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
@@ -96,7 +90,7 @@ class ListServices(Query, tag="catalog-services", frozen=True, kw_only=True):
         return (table_topic("services"), *((table_topic("nodes"),) if self.node_meta else ()))
 
 
-class ServiceNodes(Query, tag="catalog-service", frozen=True, kw_only=True):
+class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=True):
     """The instances of a service: `list[ServiceInstance]`.
 
     With `tags`, only instances that have all these tags; None does not filter. `connect` returns
@@ -105,8 +99,6 @@ class ServiceNodes(Query, tag="catalog-service", frozen=True, kw_only=True):
     A changed check raises the index of the service. It does not wake readers of this query, because
     the result does not show checks.
     """
-
-    tells_consistency: ClassVar[bool] = True
 
     name: str
     tags: tuple[str, ...] | None = None
@@ -117,17 +109,14 @@ class ServiceNodes(Query, tag="catalog-service", frozen=True, kw_only=True):
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = find_instances(reader, self.name, connect=self.connect)
         index = instances_index(reader, found, connect=self.connect)
-        nodes: dict[str, Node | None] = {}
-        result: list[ServiceInstance] = []
-        for service in found:
-            if not has_tags(service.tags, self.tags):
-                continue
-            if service.node not in nodes:
-                nodes[service.node] = get_node(reader, service.node)
-            node = nodes[service.node]
+        tagged = [service for service in found if has_tags(service.tags, self.tags)]
+        nodes = {name: get_node(reader, name) for name in {each.node for each in tagged}}
+        result = [
+            ServiceInstance(node, service)
+            for service in tagged
             # A restored state may hold an instance without its node.
-            if node is not None and has_meta(node.meta, self.node_meta):
-                result.append(ServiceInstance(node, service))
+            if (node := nodes[service.node]) and has_meta(node.meta, self.node_meta)
+        ]
         coordinates.sort_by_distance(reader, self.near, result, lambda each: each.service.node)
         return index, result
 
@@ -135,13 +124,11 @@ class ServiceNodes(Query, tag="catalog-service", frozen=True, kw_only=True):
         return instance_topics(reader, self.name, instances_topic, connect=self.connect)
 
 
-class NodeServices(Query, tag="catalog-node", frozen=True, kw_only=True):
+class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True):
     """A node and its services: `NodeServicesResult | None`.
 
     `node` is a name, or the start of an id that only one node has.
     """
-
-    tells_consistency: ClassVar[bool] = True
 
     node: str
 
@@ -180,20 +167,17 @@ def find_node(reader: Reader, name_or_id: str) -> Node | None:
     return get_node(reader, found[0].node) if len(found) == 1 else None
 
 
-class ListInstances(Query, tag="catalog-instances", frozen=True, kw_only=True):
+class ListInstances(DiscoveryQuery, tag="catalog-instances", frozen=True, kw_only=True):
     """The instances on all nodes that have every key/value pair of `node_meta`:
     `list[ServiceInstance]`."""
 
-    tells_consistency: ClassVar[bool] = True
+    waits_for = _TOPICS
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = list(_instances_on_nodes(reader, self.node_meta))
         return max_index(reader, "services", "nodes"), found
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return _TOPICS
 
 
 def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[ServiceInstance]:
@@ -222,6 +206,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
     """The numbers of nodes, services and instances: `Usage`."""
 
+    waits_for = _TOPICS
+
     def run(self, reader: Reader) -> tuple[int, Usage]:
         names = set()
         kinds: Counter[str] = Counter()
@@ -241,9 +227,6 @@ class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
         )
         return max_index(reader, "services", "nodes"), usage
 
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return _TOPICS
-
 
 class AddressOwners(msgspec.Struct, frozen=True):
     """Names of the nodes with an address, and of the services that were registered with it."""
@@ -260,16 +243,15 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
     registration, and only the rare PTR queries of DNS need it.
     """
 
+    waits_for = _TOPICS
+
     address: str
 
     def run(self, reader: Reader) -> tuple[int, AddressOwners]:
         wanted = self.address.encode("utf-8", "replace")
-        nodes = [NODES.decode(raw) for _, raw in NODES.scan_raw(reader) if wanted in raw]
-        services = [SERVICES.decode(raw) for _, raw in SERVICES.scan_raw(reader) if wanted in raw]
+        nodes = NODES.containing(reader, wanted)
+        services = SERVICES.containing(reader, wanted)
         return max_index(reader, "nodes", "services"), AddressOwners(
             [node.node for node in nodes if node.address == self.address],
             [service.name for service in services if service.address == self.address],
         )
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return _TOPICS

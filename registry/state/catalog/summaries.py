@@ -41,9 +41,6 @@ class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
 
     name: str = ""
 
-    def run(self, reader: Reader) -> tuple[int, list[ServiceSummary]]:
-        return super().run(reader)
-
     def rows(self, reader: Reader) -> Generator[ServiceSummary, None, int]:
         if not self.name:
             rows = Rows(AllHealth().rows(reader))

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
-from registry.state.base import Command, Query, Refused, Transaction, max_index
+from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.records import fold, service_topic
 from registry.state.mesh.discovery_chain import (
@@ -197,8 +197,7 @@ def _affected_services(reader: Reader, kind: str, name: str) -> list[str]:
 
 
 def _mark_changed(tx: Transaction, kind: str, name: str) -> None:
-    tx.raise_index(_INDEX)
-    tx.touch(entry_topic(kind, name), table_topic("config-entries"))
+    tx.mark_changed(_INDEX, entry_topic(kind, name), table_topic("config-entries"))
 
 
 class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
@@ -217,13 +216,12 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
 class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
     """All entries of a kind: `list[ConfigEntry]`, by name."""
 
+    waits_for = (table_topic("config-entries"),)
+
     kind: str
 
     def run(self, reader: Reader) -> tuple[int, list[ConfigEntry]]:
         return max_index(reader, _INDEX), list(ENTRIES.scan(reader, self.kind))
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("config-entries"),)
 
 
 class GatewayService(msgspec.Struct, frozen=True, kw_only=True):
@@ -244,13 +242,12 @@ class GatewayService(msgspec.Struct, frozen=True, kw_only=True):
 class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only=True):
     """The services behind a gateway: `list[GatewayService]`, in the order of its entry."""
 
+    waits_for = (table_topic("config-entries"),)
+
     gateway: str
 
     def run(self, reader: Reader) -> tuple[int, list[GatewayService]]:
         return max_index(reader, _INDEX), list(services_of_gateway(reader, self.gateway))
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (table_topic("config-entries"),)
 
 
 def ingress_gateways_of(reader: Reader, service: str) -> list[str]:
@@ -290,10 +287,8 @@ def _services_behind(entry: ConfigEntry) -> Iterator[GatewayService]:
             )
 
 
-class IngressHealth(Query, tag="health-ingress", frozen=True, kw_only=True):
+class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=True):
     """The instances of the ingress gateways that lead to a service: `list[InstanceHealth]`."""
-
-    tells_consistency: ClassVar[bool] = True
 
     service: str
     passing_only: bool = False

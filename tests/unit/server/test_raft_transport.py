@@ -32,6 +32,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
 from support.pool import server_member
 from support.servers import LocalCluster, cluster_of, until
+from support.state import checksum
 
 
 class Receiver:
@@ -402,7 +403,7 @@ async def caught_up(cluster: LocalCluster) -> None:
 
 def checksums(cluster: LocalCluster) -> set[str]:
     machines = [member.server.machine for member in cluster.members]
-    return {machine.checksum(machine.reader) for machine in machines}
+    return {checksum(machine.reader) for machine in machines}
 
 
 async def test_a_restarted_server_catches_up_from_the_log() -> None:

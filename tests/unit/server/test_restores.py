@@ -20,7 +20,7 @@ from registry.state.machine import encode_command
 from registry.storage.store import Batch
 from registry.values.catalog import Check
 from support.servers import LocalServer, cluster_of, until
-from support.state import Replica
+from support.state import Replica, checksum
 
 KEY = KvGet(key=b"a")
 
@@ -154,4 +154,4 @@ async def test_all_servers_have_the_same_state_after_a_restore_and_more_writes()
         await asyncio.gather(*writes)
         machines = [member.server.machine for member in cluster.members]
         await until(lambda: len({machine.applied_index for machine in machines}) == 1)
-        assert len({machine.checksum(machine.reader) for machine in machines}) == 1
+        assert len({checksum(machine.reader) for machine in machines}) == 1

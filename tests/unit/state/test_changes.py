@@ -23,7 +23,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import prefix_stop
 from registry.values.catalog import Check
-from support.state import START_MS, Replica
+from support.state import START_MS, Replica, checksum
 
 BEGIN = Cursor(0, LAST)
 
@@ -307,7 +307,7 @@ def test_the_journal_is_not_part_of_the_checksum() -> None:
     start_journal(followed)
     for replica in (followed, plain):
         replica.apply_all([KvSet(key=b"a"), KvDelete(key=b"a")])
-    checksums = {each.machine.checksum(each.machine.reader) for each in (followed, plain)}
+    checksums = {checksum(each.machine.reader) for each in (followed, plain)}
     assert len(checksums) == 1
 
 

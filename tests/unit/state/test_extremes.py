@@ -37,7 +37,7 @@ from registry.state.results import decode_result, encode_result
 from registry.state.sessions import SessionList, SessionsWithTtl
 from registry.storage.memory import MemoryStore
 from support.extremes import extreme, some_state
-from support.state import START_MS
+from support.state import START_MS, checksum
 
 #: Queries that together read the whole state.
 EVERYTHING: tuple[Query, ...] = (
@@ -118,7 +118,7 @@ def test_any_log_gives_the_same_state_on_all_servers(commands: list[Command], gr
     assert _encode(results) == _encode(expected)  # compared as bytes, because NaN != NaN
     restarted = StateMachine(store)
     assert restarted.applied_index == added[-1].index
-    assert restarted.checksum(store) == one.checksum()
+    assert checksum(store) == one.checksum()
 
 
 @pytest.fixture(scope="module")

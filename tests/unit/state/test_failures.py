@@ -16,6 +16,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import COMMANDS, SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
+from support.state import checksum
 
 #: The tags of level 1. A new command needs a higher level; otherwise servers of older versions
 #: would have to stop when they receive it.
@@ -116,7 +117,7 @@ def test_the_changes_of_a_failed_command_are_undone(
     machine.topics.listen(published.append)
     machine.apply(entries(kept(b"bad")))
     untouched.apply([Entry(1, 7, EntryKind.NOOP)])
-    assert machine.checksum(machine.reader) == untouched.checksum(untouched.reader)
+    assert checksum(machine.reader) == checksum(untouched.reader)
     assert published == []
 
 

@@ -40,7 +40,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, prefix_stop
 from registry.values.catalog import Check
-from support.state import START_MS, Replica
+from support.state import START_MS, Replica, checksum
 
 KEYS = st.sampled_from([b"a", b"a/b", b"a/b/c", b"b", b"\xff"])
 SESSION = "00000000-0000-0000-0000-00000000000"
@@ -228,7 +228,7 @@ def test_the_same_log_gives_the_same_bytes(log: list[Entry], group: int, cut: in
         dumps[machine.applied_index] = list(machine.dump(store.snapshot()))
     assert results == expected
     machine = StateMachine(store)
-    assert machine.checksum(store) == whole.checksum(whole.reader)
+    assert checksum(store) == checksum(whole.reader)
     assert machine.applied_index == len(log)
 
     index, chunks = min(dumps.items(), key=lambda item: abs(item[0] - cut), default=(0, None))
@@ -237,7 +237,7 @@ def test_the_same_log_gives_the_same_bytes(log: list[Entry], group: int, cut: in
         other.restore(chunks)
         assert other.applied_index == index
         other.apply(log)
-        assert other.checksum(other.reader) == whole.checksum(whole.reader)
+        assert checksum(other.reader) == checksum(whole.reader)
 
 
 def test_a_tree_deleted_as_a_range_leaves_the_same_state(
@@ -259,7 +259,7 @@ def test_a_tree_deleted_as_a_range_leaves_the_same_state(
             machine = StateMachine(store)
             batches = (log[at : at + group] for at in range(0, len(log), group))
             assert [result for batch in batches for result in machine.apply(batch)] == expected
-            assert machine.checksum(store) == by_key.checksum(by_key.reader)
+            assert checksum(store) == checksum(by_key.reader)
 
     with closing(RocksStore.open(tmp_path)) as rocks:
         compare()
@@ -275,7 +275,7 @@ def test_the_state_survives_a_restart(tmp_path: Path) -> None:
     store = RocksStore.open(tmp_path)
     restarted = StateMachine(store)
     assert restarted.applied_index == 3
-    assert restarted.checksum(store) == before
+    assert checksum(store) == before
     restarted.apply([command_entry(4, KvSet(key=b"a", value=b"2"))])
     _, entry = KvGet(key=b"a").run(store)
     assert entry is not None
@@ -397,4 +397,4 @@ def test_a_crash_during_an_installation_leaves_an_empty_state() -> None:
     restarted = StateMachine(store)
     assert restarted.applied_index == 0
     assert list(KvList().run(store)[1]) == []
-    assert restarted.checksum(store) == Replica().checksum()
+    assert checksum(store) == Replica().checksum()

@@ -96,12 +96,12 @@ def test_a_rollback_restores_the_earlier_changes(
     for key, value in before:
         change(overlay, {}, key, value)
         change(expected, {}, key, value)
-    mark = overlay.savepoint()
+    overlay.clear_undo_log()
     for key, value in undone:
         change(overlay, {}, key, value)
     if scanned:
         list(overlay.scan(b""))
-    overlay.rollback(mark)
+    overlay.rollback()
     assert list(overlay.scan(b"")) == list(expected.scan(b""))
     assert overlay.batch().operations == expected.batch().operations
 
@@ -134,7 +134,7 @@ def test_changes_before_clear_undo_log_are_not_rolled_back() -> None:
     overlay.put(b"a", b"1")
     overlay.clear_undo_log()
     overlay.put(b"a", b"2")
-    overlay.rollback(0)
+    overlay.rollback()
     assert overlay.get(b"a") == b"1"
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 import pytest
@@ -23,7 +22,6 @@ from registry.state.prepared import (
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import Topic
 from registry.values.catalog import Check, Service
-from registry.values.durations import parse_duration
 from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery, Template
 from support.state import Replica
 
@@ -181,17 +179,14 @@ def test_a_query_is_deleted_with_its_session(replica: Replica) -> None:
         ),
         pytest.param(
             asking(node_meta={"odd key": "x"}),
-            "Invalid prepared query: no odd key",
+            "Invalid prepared query: Couldn't load metadata pair ('odd key', 'x'): "
+            "Key contains invalid characters",
             id="node-meta",
         ),
     ],
 )
 def test_errors_in_definitions(query: PreparedQuery, error: str) -> None:
-    assert query_error(query, parse_duration, odd_keys) == error
-
-
-def odd_keys(meta: Mapping[str, str]) -> str:
-    return "".join(f"no {key}" for key in meta if " " in key)
+    assert query_error(query) == error
 
 
 # Templates

@@ -27,7 +27,7 @@ from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, Store
-from support.state import START_MS, Replica
+from support.state import START_MS, Replica, checksum
 
 
 @pytest.fixture
@@ -220,7 +220,7 @@ def test_a_restart_completes_the_switch_after_a_crash() -> None:
         store.writes_left = -1
         restarted = StateMachine(store)
         restarted.apply(whole.log)  # the log is read again
-        assert restarted.checksum(store) == whole.checksum()
+        assert checksum(store) == whole.checksum()
         assert restarted.index == whole.machine.index
     assert crashes == 4
 
@@ -243,5 +243,5 @@ def test_all_storage_engines_have_the_same_bytes(seed: int, tmp_path: Path) -> N
             size = rng.randrange(1, 30)
             machine.apply(log[:size])
             del log[:size]
-        assert machine.checksum(store) == whole.checksum()
+        assert checksum(store) == whole.checksum()
         store.close()

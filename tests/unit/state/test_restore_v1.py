@@ -1,8 +1,10 @@
 """The restore commands in logs of version 0.2 still have the same effect."""
 
+import hashlib
+
 import msgspec
 
-from registry.state.backup.old_commands import FinishRestore, StageRestore, digest
+from registry.state.backup.old_commands import FinishRestore, StageRestore
 from registry.state.base import Refused
 from registry.state.kv import KvGet, KvSet
 from registry.storage.keys import STATE
@@ -21,7 +23,7 @@ def test_the_last_command_replaces_the_state_with_the_pieces() -> None:
     before = replica.ask(KvGet(key=b"a"))
     replica.apply_all([KvSet(key=b"a", value=b"2"), KvSet(key=b"b")])
     replica.apply_all([StageRestore(number=n, pairs=piece) for n, piece in enumerate(pieces)])
-    finish = FinishRestore(count=len(pieces), sha256=digest(pieces))
+    finish = FinishRestore(count=len(pieces), sha256=hashlib.sha256(b"".join(pieces)).hexdigest())
     assert replica.apply(finish) is None
     assert replica.ask(KvGet(key=b"a")) == before
     assert replica.ask(KvGet(key=b"b")) is None
@@ -34,6 +36,8 @@ def test_pieces_of_another_restore_are_refused() -> None:
     pieces = pieces_of(replica)
     replica.apply(StageRestore(number=0, pairs=pieces[0]))
     replica.apply(StageRestore(number=1, pairs=b"\x90"))
-    result = replica.apply(FinishRestore(count=1, sha256=digest(pieces)))
+    result = replica.apply(
+        FinishRestore(count=1, sha256=hashlib.sha256(b"".join(pieces)).hexdigest())
+    )
     assert isinstance(result, Refused)
     assert replica.ask(KvGet(key=b"a")) is not None

@@ -110,7 +110,7 @@ def test_rows_of_all_tables_are_valid() -> None:
     replica = full()
     reader = RowReader(KEEPERS)
     pairs = rows(replica)
-    assert list(reader.check(pairs)) == pairs
+    assert list(reader.validate_rows(pairs)) == pairs
     assert reader.highest_index == replica.index
     held = {table_of(key) for key, _ in pairs}
     missing = {key for key in reader._tables if key not in held and b"restore" not in key}
@@ -124,7 +124,7 @@ def test_rows_written_by_random_commands_are_valid(seed: int) -> None:
     for index in range(1, 300):
         command = encode_command(commands.draw(index))
         replica.machine.apply([Entry(index, 1, EntryKind.COMMAND, command)])
-    list(RowReader(KEEPERS).check(rows(replica)))
+    list(RowReader(KEEPERS).validate_rows(rows(replica)))
 
 
 #: Tables whose values are not validated.
@@ -139,7 +139,7 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
             continue
         damaged = [*pairs[:at], (key, b"\xc1"), *pairs[at + 1 :]]
         with pytest.raises(BadRow, match=f'table "{name}", row "[^"]+": '):
-            list(RowReader(KEEPERS).check(damaged))
+            list(RowReader(KEEPERS).validate_rows(damaged))
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
 )
 def test_an_invalid_row_is_rejected(pair: Pair, reason: str) -> None:
     with pytest.raises(BadRow) as problem:
-        list(RowReader(KEEPERS).check([pair]))
+        list(RowReader(KEEPERS).validate_rows([pair]))
     assert reason in str(problem.value)
 
 

@@ -28,11 +28,11 @@ from registry.state.sessions import (
     SessionsOfNode,
     SessionsWithTtl,
     on_session_end,
-    session_key,
 )
 from registry.state.topics import Topic, kv_topic, table_topic
 from registry.values.catalog import Check
 from registry.values.session import ServiceCheck, Session
+from registry.values.uuids import loose_uuid_error
 from support.state import Replica
 
 SECOND = 1_000_000_000
@@ -99,7 +99,7 @@ def test_stamping_replaces_the_id_of_the_client() -> None:
     command = SessionCreate(id=UNKNOWN, node="n1")
     first, second = command.stamped(1), command.stamped(1)
     assert len({first.id, second.id, UNKNOWN}) == 3
-    assert isinstance(session_key(first.id), str)
+    assert not loose_uuid_error(first.id)
 
 
 @pytest.mark.parametrize(

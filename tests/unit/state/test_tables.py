@@ -36,10 +36,7 @@ def test_a_scan_compares_whole_parts_and_returns_key_order(state: Overlay) -> No
     for owner, kind in [("bob", "cat"), ("ann", "dog"), ("ann", "cat"), ("anna", "ant")]:
         table.put(state, Pet(f"{owner}'s {kind}"), owner, kind)
     assert [pet.name for pet in table.scan(state, "ann")] == ["ann's cat", "ann's dog"]
-    assert [pet.name for pet in table.scan(state, reverse=True, limit=2)] == [
-        "bob's cat",
-        "anna's ant",
-    ]
+    assert [pet.name for pet in table.scan(state)][-2:] == ["anna's ant", "bob's cat"]
 
 
 @pytest.mark.parametrize(
@@ -64,14 +61,6 @@ def test_tables_do_not_see_each_other(state: Overlay) -> None:
     Table("pets", Pet).put(state, Pet("rex"), "a")
     assert list(Table("pet", Pet).scan(state)) == []
     assert list(Table("pets2", Pet).scan(state)) == []
-
-
-def test_a_raw_tail_can_be_scanned_by_any_prefix(state: Overlay) -> None:
-    table = Table("paths", Pet, raw_tail=True)
-    for path in ("a/b", "a/c", "ab"):
-        table.put(state, Pet(path), path)
-    assert [pet.name for pet in table.scan(state, "a/")] == ["a/b", "a/c"]
-    assert [key for key, _ in table.scan_raw(state, "a")] == [b"a/b", b"a/c", b"ab"]
 
 
 _TEXT = st.text(alphabet="\0\1ab", max_size=5)
