@@ -190,7 +190,8 @@ class ClientBackend:
                 logger.debug("server is unreachable: server=%s error=%s", server, problem)
             except (ConnectionLost, TimeoutError) as problem:
                 self._count("client.rpc.failed")
-                logger.warning("server failed: server=%s error=%s", server, problem or "no answer")
+                why = str(problem) or "no answer"
+                logger.warning("server failed: server=%s error=%s", server, why)
                 self._failed(server)
                 if not call.repeatable:
                     reason = str(problem) or f"no answer from {server} in {limit_s:g} s"

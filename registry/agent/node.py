@@ -322,7 +322,8 @@ class AgentNode:
             if self._leaving:
                 await role.finish_leave()
         except (RegistryError, TimeoutError) as problem:
-            logger.warning("could not leave gracefully: error=%s", problem or "not done in time")
+            why = str(problem) or "not done in time"
+            logger.warning("could not leave gracefully: error=%s", why)
 
     async def _join_at_start(self, membership: Membership) -> None:
         """Join the agents of `start_join`. A stop signal ends the wait."""

@@ -207,7 +207,8 @@ class ServerRole(AgentRole):
                     await driver.transfer()
                     leader = await driver.wait_for_leader()
             except (RegistryError, TimeoutError) as problem:
-                logger.warning("leadership was not taken over: error=%s", problem or "no answer")
+                why = str(problem) or "no answer"
+                logger.warning("leadership was not taken over: error=%s", why)
             else:
                 took_ms = int((time.monotonic() - began) * 1000)
                 logger.info("leadership was taken over: leader=%s took_ms=%d", leader, took_ms)
