@@ -13,13 +13,10 @@ from pathlib import Path
 from registry.cli.command import PROGRAM
 from registry.cli.main import COMMANDS, GROUPS, load, longest_name
 
-#: Shell -> (its start file, the line that enables completion).
+#: The start file of a shell -> the line that enables completion.
 SHELLS = {
-    "bash": (".bashrc", "complete -C {program} " + PROGRAM),
-    "zsh": (
-        ".zshrc",
-        "autoload -U +X bashcompinit && bashcompinit; complete -o nospace -C {program} " + PROGRAM,
-    ),
+    ".bashrc": "complete -C {program}",
+    ".zshrc": "autoload -U +X bashcompinit && bashcompinit; complete -o nospace -C {program}",
 }
 
 
@@ -64,25 +61,24 @@ def _plugin_commands() -> Iterable[str]:
 
 def install() -> int:
     """Add the completion line to the start files of the user's shells."""
-    done = [_edit(shell, present=True) for shell in SHELLS]
+    done = [_edit(file_name, present=True) for file_name in SHELLS]
     if not any(done):
         print("Completion is already installed, or there is no .bashrc or .zshrc.", file=sys.stderr)
     return 0
 
 
 def uninstall() -> int:
-    for shell in SHELLS:
-        _edit(shell, present=False)
+    for file_name in SHELLS:
+        _edit(file_name, present=False)
     return 0
 
 
-def _edit(shell: str, *, present: bool) -> bool:
+def _edit(file_name: str, *, present: bool) -> bool:
     """Add or remove the completion line of a shell. Returns whether the file changed."""
-    file_name, line = SHELLS[shell]
     path = Path.home() / file_name
     if not path.exists():
         return False
-    wanted = line.format(program=shutil.which(PROGRAM) or PROGRAM)
+    wanted = SHELLS[file_name].format(program=shutil.which(PROGRAM) or PROGRAM) + f" {PROGRAM}"
     lines = path.read_text("utf-8", "surrogateescape").splitlines()
     if present and wanted in lines:
         return False

@@ -11,7 +11,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -57,18 +57,12 @@ def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msg
     if not isinstance(given, Mapping):
         raise ConfigError("must be an object", field=field)
     known = [one.encode_name for one in msgspec.structs.fields(kind)]
-    unknown = [name for name in given if name not in known]
-    if unknown:
-        raise ConfigError(_unknown(unknown[0], known), field=field)
+    if unknown := [name for name in given if name not in known]:
+        hint = f"known are {', '.join(known)}" if known else "the plugin has no settings"
+        raise ConfigError(f"unknown key {unknown[0]!r}; {hint}", field=field)
     try:
         return msgspec.convert(given, kind, strict=True)
     except (msgspec.ValidationError, ValueError, TypeError) as problem:
         reason, _, place = str(problem).partition(" - at `$.")
         where = f"{field}.{place.rstrip('`')}" if place else field
         raise ConfigError(reason, field=where) from problem
-
-
-def _unknown(name: str, known: Sequence[str]) -> str:
-    if not known:
-        return f"unknown key {name!r}; the plugin has no settings"
-    return f"unknown key {name!r}; known are {', '.join(known)}"

@@ -22,34 +22,26 @@ def try_out(plugins: Plugins) -> None:
     """Collect all contributions, then try engines, commands and settings types without an agent."""
     plugins.collect_all()
     plugins.validated_settings({})
-    for record in plugins.records(_ENGINES):
-        if record.source == BUILTIN:
-            continue  # built-in features need no trial
-        for engine in plugins.contributions_of(_ENGINES, record):
-            _open(engine, record)
-    for record in plugins.records(_COMMANDS):
-        for command in plugins.contributions_of(_COMMANDS, record):
-            _configure(command, record)
+    for hook, try_one in ((_ENGINES, _open), (_COMMANDS, _configure)):
+        for record in plugins.records(hook):
+            if record.source == BUILTIN:
+                continue  # built-in features need no trial
+            for contribution in plugins.contributions_of(hook, record):
+                try:
+                    try_one(contribution, record)
+                except RegistryError as problem:
+                    if not isinstance(problem, PluginError):  # a PluginError is already recorded
+                        record.failed(hook, problem)
 
 
 def _open(engine: Any, record: PluginRecord) -> None:
     with tempfile.TemporaryDirectory(prefix="registry-trial-") as directory:
-        try:
-            store = engine.open(Path(directory, "store"))
-        except RegistryError as problem:
-            if not isinstance(problem, PluginError):  # a PluginError is already recorded
-                record.failed(_ENGINES, problem)
-            return
-        if isinstance(store, Store):
-            store.close()
-        else:
-            record.failed(_ENGINES, f"gave {type(store).__name__}, expected a Store")
+        store = engine.open(Path(directory, "store"))
+        if not isinstance(store, Store):
+            raise record.failed(_ENGINES, f"gave {type(store).__name__}, expected a Store")
+        store.close()
 
 
 def _configure(command: Any, record: PluginRecord) -> None:
     parser = argparse.ArgumentParser(prog=command.name)
-    try:
-        record.call_now(_COMMANDS, command.configure, parser, limit_s=_CONFIGURE_LIMIT_S)
-    except RegistryError as problem:
-        if not isinstance(problem, PluginError):
-            record.failed(_COMMANDS, problem)
+    record.call_now(_COMMANDS, command.configure, parser, limit_s=_CONFIGURE_LIMIT_S)

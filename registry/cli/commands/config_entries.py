@@ -24,7 +24,7 @@ KIND_FLAG = Flag("kind", "Kind of the entry.", default="")
 NAME_FLAG = Flag("name", "Name of the entry.", default="")
 
 
-def _need(call: Invocation, *flags: str) -> list[str]:
+def _required_flags(call: Invocation, *flags: str) -> list[str]:
     for flag in flags:
         if not call[flag]:
             raise CommandError(f"Must specify the -{flag} parameter")
@@ -39,7 +39,7 @@ def _need(call: Invocation, *flags: str) -> list[str]:
 )
 def read(call: Invocation) -> None:
     """Shows a configuration entry as JSON."""
-    kind, name = _need(call, "kind", "name")
+    kind, name = _required_flags(call, "kind", "name")
     try:
         entry = call.client.get(key_path("/v1/config", kind, name)).json()
     except RegistryError as problem:
@@ -55,7 +55,7 @@ def read(call: Invocation) -> None:
 @command("config list [options] -kind <config kind>", KIND_FLAG, no_client=NO_CLIENT)
 def list_(call: Invocation) -> None:
     """Lists the names of all configuration entries of a kind."""
-    [kind] = _need(call, "kind")
+    [kind] = _required_flags(call, "kind")
     with fails_as(f'Error listing config entries for kind "{kind}"'):
         entries = call.client.get(key_path("/v1/config", kind)).json()
     for entry in entries:
@@ -70,7 +70,7 @@ def list_(call: Invocation) -> None:
 )
 def delete(call: Invocation) -> None:
     """Deletes a configuration entry."""
-    kind, name = _need(call, "kind", "name")
+    kind, name = _required_flags(call, "kind", "name")
     with fails_as(f"Error deleting config entry {kind}/{name}"):
         call.client.delete(key_path("/v1/config", kind, name))
     print(f"Config entry deleted: {kind}/{name}")

@@ -19,6 +19,8 @@ GOSSIP_KEY_BYTES = 32
 REVISION = f"registry-{__version__}"
 PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3
 
+FORMAT_FLAG = Flag("format", "pretty or json; default pretty.", default="pretty")
+
 
 @command("keygen [options]", http="")
 def keygen(call: Invocation) -> None:
@@ -31,7 +33,7 @@ def keygen(call: Invocation) -> None:
     Flag("config-format", "Read every file as hcl or json.", default=""),
     Flag("plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"),
     switch("quiet", "Print nothing if the configuration is valid."),
-    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    FORMAT_FLAG,
     http="",
 )
 def validate(call: Invocation) -> int:
@@ -81,11 +83,7 @@ def _problem_view(problem: ConfigError) -> dict[str, Any]:
     }
 
 
-@command(
-    "version [options]",
-    Flag("format", "pretty or json; default pretty.", default="pretty"),
-    http="",
-)
+@command("version [options]", FORMAT_FLAG, http="")
 def version(call: Invocation) -> None:
     """Shows the level of the API and the version of this program."""
     if call["format"] == "json":

@@ -62,35 +62,6 @@ def transfer_leader(call: Invocation) -> None:
     print("Success")
 
 
-#: Flag of set-config -> setting, in the order of the output.
-_SETTINGS = {
-    "cleanup-dead-servers": "CleanupDeadServers",
-    "last-contact-threshold": "LastContactThreshold",
-    "max-trailing-logs": "MaxTrailingLogs",
-    "min-quorum": "MinQuorum",
-    "server-stabilization-time": "ServerStabilizationTime",
-    "redundancy-zone-tag": "RedundancyZoneTag",
-    "disable-upgrade-migration": "DisableUpgradeMigration",
-    "upgrade-version-tag": "UpgradeVersionTag",
-}
-
-
-@command("operator autopilot get-config [options]", no_client=NO_CLIENT)
-def get_config(call: Invocation) -> None:
-    """Shows the settings for new and dead servers."""
-    settings = _autopilot(call)
-    for name in _SETTINGS.values():
-        value = settings[name]
-        if isinstance(value, bool):
-            value = "true" if value else "false"
-        print(f'{name} = "{value}"' if name.endswith("Tag") else f"{name} = {value}")
-
-
-def _autopilot(call: Invocation) -> Any:
-    with fails_as("Error querying Autopilot configuration"):
-        return call.client.get(AUTOPILOT_PATH).json()
-
-
 def _duration_text(value: str) -> str:
     """Return the text unchanged after checking that it is a valid duration."""
     try:
@@ -107,8 +78,8 @@ def _count(value: str) -> int:
         raise ValueError(f'strconv.ParseUint: parsing "{value}": invalid syntax') from None
 
 
-@command(
-    "operator autopilot set-config [options]",
+#: One flag for each setting of autopilot, in the order of the output.
+_SETTING_FLAGS = (
     Flag(
         "cleanup-dead-servers",
         "Remove dead servers when a new one joins; =false keeps them.",
@@ -135,8 +106,28 @@ def _count(value: str) -> int:
     Flag("redundancy-zone-tag", "Stored, but has no effect."),
     Flag("disable-upgrade-migration", "Stored, but has no effect.", boolean),
     Flag("upgrade-version-tag", "Stored, but has no effect."),
-    no_client=NO_CLIENT,
 )
+#: Flag -> setting: "min-quorum" -> "MinQuorum".
+_SETTINGS = {flag.name: flag.name.title().replace("-", "") for flag in _SETTING_FLAGS}
+
+
+@command("operator autopilot get-config [options]", no_client=NO_CLIENT)
+def get_config(call: Invocation) -> None:
+    """Shows the settings for new and dead servers."""
+    settings = _autopilot(call)
+    for name in _SETTINGS.values():
+        value = settings[name]
+        if isinstance(value, bool):
+            value = "true" if value else "false"
+        print(f'{name} = "{value}"' if name.endswith("Tag") else f"{name} = {value}")
+
+
+def _autopilot(call: Invocation) -> Any:
+    with fails_as("Error querying Autopilot configuration"):
+        return call.client.get(AUTOPILOT_PATH).json()
+
+
+@command("operator autopilot set-config [options]", *_SETTING_FLAGS, no_client=NO_CLIENT)
 def set_config(call: Invocation) -> int:
     """Changes the given settings and keeps the others."""
     settings = _autopilot(call)

@@ -68,20 +68,17 @@ def info(call: Invocation) -> None:
 
 
 def _describe(plugin: dict[str, Any]) -> None:
+    late = {hook: f"{hook}, after a restart" for hook in plugin.get("NeedsRestart", ())}
     rows = [
         ["Name", plugin["Name"]],
         ["Version", plugin["Version"] or "-"],
         ["Source", plugin["Source"]],
         ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in all"],
         *_settings(plugin),
-        *(["Hook", f"{hook}{_when(plugin, hook)}"] for hook in plugin["Hooks"]),
+        *(["Hook", late.get(hook, hook)] for hook in plugin["Hooks"]),
         *(["Error", str(error)] for error in plugin["Errors"]),
     ]
     print(table(rows))
-
-
-def _when(plugin: dict[str, Any], hook: str) -> str:
-    return ", after a restart" if hook in plugin.get("NeedsRestart", ()) else ""
 
 
 def _settings(plugin: dict[str, Any]) -> list[list[str]]:

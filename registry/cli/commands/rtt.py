@@ -7,6 +7,8 @@ from typing import Any
 from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
 from registry.goflags import switch
 
+_NOT_FOUND = 'Could not find a coordinate for node "{}"'
+
 
 @command(
     "rtt [options] node1 [node2]",
@@ -39,7 +41,10 @@ def _own_name(call: Invocation) -> str:
 def _find_lan(call: Invocation, names: list[str]) -> list[dict[str, Any]]:
     found = call.client.get("/v1/coordinate/nodes").json()
     by_name = {entry["Node"].lower(): entry["Coord"] for entry in found}
-    return [_known(by_name.get(name.lower()), name) for name in names]
+    for name in names:
+        if by_name.get(name.lower()) is None:
+            raise CommandError(_NOT_FOUND.format(name))
+    return [by_name[name.lower()] for name in names]
 
 
 def _find_wan(call: Invocation, names: list[str]) -> list[dict[str, Any]]:
@@ -49,10 +54,9 @@ def _find_wan(call: Invocation, names: list[str]) -> list[dict[str, Any]]:
         for area in call.client.get("/v1/coordinate/datacenters").json()
         for entry in area["Coordinates"]
     }
-    found = [by_name.get(name) for name in wanted]
-    if None in found:  # report the first name, whichever is missing
-        found[0] = None
-    return [_known(coordinate, name) for coordinate, name in zip(found, names, strict=True)]
+    if any(by_name.get(name) is None for name in wanted):
+        raise CommandError(_NOT_FOUND.format(names[0]))  # the first name, whichever is missing
+    return [by_name[name] for name in wanted]
 
 
 def _split(name: str) -> tuple[str, str]:
@@ -61,12 +65,6 @@ def _split(name: str) -> tuple[str, str]:
     if not dot or "." in datacenter:
         raise CommandError("Node names must be specified as <node name>.<datacenter> with -wan")
     return node.lower(), datacenter
-
-
-def _known(coordinate: dict[str, Any] | None, name: str) -> dict[str, Any]:
-    if coordinate is None:
-        raise CommandError(f'Could not find a coordinate for node "{name}"')
-    return coordinate
 
 
 def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.commands.plugins import installed_plugins
 from registry.client import key_path
-from registry.errors import RegistryError
 from registry.goflags import Flag, integer, pairs_flag
 
 if TYPE_CHECKING:
@@ -111,8 +110,6 @@ def _bodies_of(path: Path, plugins: Plugins) -> list[dict[str, Any]]:
         ) from problem
     except UnicodeDecodeError as problem:
         raise CommandError(f"Error: {path}: the file is not UTF-8 text") from problem
-    except RegistryError as problem:
-        raise CommandError(f"Error: {problem}") from problem
 
 
 def _files(paths: list[str], suffixes: Set[str]) -> Iterator[Path]:

@@ -23,7 +23,7 @@ from registry.cli.output import say_now, warn
 from registry.cli.processes import ended_by_signals, exit_text, start_error
 from registry.client import AgentUnreachable, Response
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, switch
+from registry.goflags import BOOLEANS, Flag, switch
 from registry.watch_views import (
     WATCH_TYPES,
     encode,
@@ -88,7 +88,10 @@ def _watch_view(call: Invocation) -> None:
         raise UsageError("Watch type must be specified")
     given = {name: call[name] for name in _FIELDS if call[name]}
     if "passingonly" in given:
-        given["passingonly"] = _truth(given["passingonly"])
+        if (value := given["passingonly"]) not in BOOLEANS:
+            reason = f'strconv.ParseBool: parsing "{value}": invalid syntax'
+            raise CommandError(f"Failed to parse passingonly flag: {reason}")
+        given["passingonly"] = BOOLEANS[value]
     if kind.startswith(_AGENTS_OWN):
         raise CommandError(f"Type {kind} is not supported in the CLI tool")
     if error := watch_error(kind, given):
@@ -133,16 +136,6 @@ def _follow_changes(call: Invocation) -> None:
         elif pending:
             _run_child(call, "\n".join(pending), event.data["Index"])
             pending = []
-
-
-def _truth(value: str) -> bool:
-    try:
-        return boolean(value)
-    except ValueError as problem:
-        raise CommandError(
-            "Failed to parse passingonly flag: strconv.ParseBool: "
-            f'parsing "{value}": invalid syntax'
-        ) from problem
 
 
 def _ask(call: Invocation, path: str, parameters: dict[str, Any], index: int) -> Response:
