@@ -160,7 +160,9 @@ class AgentFacade:
     def elsewhere(self, name: str) -> AgentFacade | None:
         """Return a facade for requests to another datacenter, or None if that is unknown."""
         backend = self.datacenters.path(name)
-        if backend is None:
-            return None
+        return None if backend is None else self.through(name, backend)
+
+    def through(self, name: str, backend: Backend) -> AgentFacade:
+        """Return a facade for requests to the datacenter that has this backend."""
         events = EventsElsewhere(self.events, backend)
         return replace(self, datacenter=name, backend=backend, events=events)

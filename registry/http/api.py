@@ -8,36 +8,41 @@ tables.
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import wraps
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    NamedTuple,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 from urllib.parse import unquote_to_bytes
 
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.errors import RegistryError
 from registry.hooks import Identity
-from registry.http.operations import Operation
+from registry.http.operations import INDEX_HEADERS, Answer, Body, Operation, Parameter, Refusal
+from registry.http.operations import HttpError as HttpError
 from registry.http.shared_reads import SharedReads
-from registry.state.base import ReadResult
+from registry.state.base import ReadOptions, ReadResult
 
 if TYPE_CHECKING:
-    from registry.http.caching import AnswerCache, CachedAnswer
+    from registry.http.caching import CachedReads
+
+T = TypeVar("T")
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
 
 encode_json = msgspec.json.Encoder().encode
-
-
-class HttpError(RegistryError):
-    """Makes the API respond with this status, text and headers."""
-
-    def __init__(self, status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> None:
-        self.status, self.text, self.headers = status, text, headers
-        super().__init__(text)
 
 
 class Parameters:
@@ -76,9 +81,37 @@ class Parameters:
         return [(name, value) for name, values in self._values.items() for value in values]
 
 
-@dataclass(slots=True)
-class ApiRequest:
-    """A request as a handler gets it."""
+NO_PARAMETERS = Parameters([])
+
+_BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
+
+
+def parse_query(raw: bytes) -> Parameters:
+    """Decode the query string. Raise `ValueError` for an invalid `%` escape."""
+    if not raw:
+        return NO_PARAMETERS
+    if b"%" in raw and _BAD_ESCAPE.search(raw):
+        raise ValueError("invalid URL escape in the query string")
+    pairs = []
+    for part in raw.replace(b";", b"&").split(b"&"):
+        if part:
+            name, _, value = part.partition(b"=")
+            pairs.append((_unescaped(name).decode("utf-8", "replace"), _unescaped(value)))
+    return Parameters(pairs)
+
+
+def _unescaped(raw: bytes) -> bytes:
+    if b"+" in raw:
+        raw = raw.replace(b"+", b" ")
+    return unquote_to_bytes(raw) if b"%" in raw else raw
+
+
+class ApiRequest(msgspec.Struct, frozen=True):
+    """A request as a handler gets it.
+
+    `agent`, `options` and `cached` are its target, which `registry.http.targets` has resolved: the
+    agent reads and writes in the requested datacenter.
+    """
 
     agent: AgentFacade
     method: str
@@ -90,11 +123,10 @@ class ApiRequest:
     client: tuple[str, int] = ("", 0)
     pattern: str = ""  # the pattern of the route that matched
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
-    #: The agent's cache of responses, and the result of this request's `?cached`.
-    cache: AnswerCache | None = None
-    cached: CachedAnswer | None = None
+    options: ReadOptions = ReadOptions()
+    cached: CachedReads | None = None
     #: Reads that the agent's streams share.
-    shared: SharedReads = field(default_factory=SharedReads)
+    shared: SharedReads = msgspec.field(default_factory=SharedReads)
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
 
@@ -132,6 +164,10 @@ class ApiResponse:
     is_file: bool = False
 
 
+class ReadResponse(ApiResponse, Generic[T]):
+    """A response with a `T` as JSON, and with the index headers of a read."""
+
+
 def json_response(value: Any, meta: ReadResult | None = None, status: int = 200) -> ApiResponse:
     """Return a JSON response, for reads with the index headers.
 
@@ -161,6 +197,9 @@ def index_headers(meta: ReadResult) -> list[tuple[str, str]]:
 
 
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
+#: A handler, or a function that returns the value of a JSON response (None: no body).
+Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
+Part = Operation | Parameter | str | Body | Answer | Refusal
 
 
 class Route(NamedTuple):
@@ -183,27 +222,77 @@ class Routes:
         self.table: dict[str, dict[str, Route]] = {}
 
     def add(
-        self, method: str, pattern: str, *operations: Operation
-    ) -> Callable[[Handler], Handler]:
-        """Return a decorator that registers a handler for `method` and `pattern`."""
+        self, method: str, pattern: str, *parts: Part, **more: Any
+    ) -> Callable[[Function], Function]:
+        """Return a decorator that registers a function, or adds another form of its path.
 
-        def register(handler: Handler) -> Handler:
-            self.table.setdefault(pattern, {})[method] = Route(handler, operations)
-            return handler
+        `parts` are whole operations, or the parts of one; a text is a fixed part of the path. The
+        function's docstring is the description, and its return type is the answer unless `parts`
+        have one. `more` sets other fields of the `Operation`.
+        """
+
+        def register(function: Function) -> Function:
+            returned = get_type_hints(function).get("return", ApiResponse)
+            operations = _only(Operation, parts)
+            if not operations and (parts or returned is not ApiResponse):
+                operations = (_operation(function.__doc__ or "", returned, parts, more),)
+            methods = self.table.setdefault(pattern, {})
+            others = methods[method].operations if method in methods else ()
+            methods[method] = Route(_handler(function, returned), operations + others)
+            return function
 
         return register
 
-    def get(self, pattern: str, *operations: Operation) -> Callable[[Handler], Handler]:
-        return self.add("GET", pattern, *operations)
+    def get(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+        return self.add("GET", pattern, *parts, **more)
 
-    def put(self, pattern: str, *operations: Operation) -> Callable[[Handler], Handler]:
-        return self.add("PUT", pattern, *operations)
+    def put(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+        return self.add("PUT", pattern, *parts, **more)
 
-    def post(self, pattern: str, *operations: Operation) -> Callable[[Handler], Handler]:
-        return self.add("POST", pattern, *operations)
+    def post(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+        return self.add("POST", pattern, *parts, **more)
 
-    def delete(self, pattern: str, *operations: Operation) -> Callable[[Handler], Handler]:
-        return self.add("DELETE", pattern, *operations)
+    def delete(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+        return self.add("DELETE", pattern, *parts, **more)
+
+
+def _only(kind: type[T], parts: tuple[Part, ...]) -> tuple[T, ...]:
+    return tuple(part for part in parts if isinstance(part, kind))
+
+
+def _operation(doc: str, returned: Any, parts: tuple[Part, ...], more: dict[str, Any]) -> Operation:
+    summary, _, about = doc.partition("\n")
+    named = [part for part in parts if isinstance(part, Parameter | str)]
+    operation = Operation(
+        summary=summary.removesuffix("."),
+        about=" ".join(about.split()),
+        path=tuple(part for part in named if isinstance(part, str) or part.place == "path"),
+        parameters=tuple(part for part in _only(Parameter, parts) if part.place != "path"),
+        body=next(iter(_only(Body, parts)), None),
+        answers=_only(Answer, parts) or _answers(returned),
+        refusals=_only(Refusal, parts),
+    )
+    return msgspec.structs.replace(operation, **more)
+
+
+def _answers(returned: Any) -> tuple[Answer, ...]:
+    if returned is ApiResponse:
+        return ()
+    if get_origin(returned) is ReadResponse:
+        return (Answer(get_args(returned)[0], headers=INDEX_HEADERS),)
+    return (Answer(about="Done") if returned is type(None) else Answer(returned),)
+
+
+def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) -> Handler:
+    if returned is ApiResponse or get_origin(returned) is ReadResponse:
+        return function
+
+    @wraps(function)
+    async def handle(request: ApiRequest) -> ApiResponse:
+        value = await function(request)
+        return ApiResponse() if returned is type(None) else json_response(value)
+
+    return handle
 
 
 def decode_path(raw: bytes) -> str:

@@ -13,23 +13,18 @@ accepts becomes a MISS.
 
 from __future__ import annotations
 
+import re
 import time
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from copy import copy
 
 import msgspec
+from msgspec.structs import replace
 
-from registry.agent.facade import Backend
-from registry.http.cache_control import CacheControl
-from registry.server.rpc.calls import Call
-from registry.state.base import Command, Query, ReadOptions, ReadResult
-
-if TYPE_CHECKING:
-    from registry.http.api import ApiRequest
-
-T = TypeVar("T")
+from registry.http.api import ApiRequest
+from registry.http.params import CACHE_CONTROL, FILTER, INVALID_CACHE_CONTROL
+from registry.state.base import Query, ReadOptions, ReadResult
 
 #: Most queries to remember; the least recently used one is dropped. Each takes about 200 bytes.
 ENTRIES_MAX = 4096
@@ -37,46 +32,46 @@ ENTRIES_MAX = 4096
 #: A query not repeated within this time, in seconds, is forgotten.
 ENTRY_TTL_S = 72 * 3600
 
-#: Patterns of the endpoints that support `?cached`, and the required end of their argument.
-CACHEABLE = {
-    "/v1/catalog/datacenters": "",
-    "/v1/catalog/services": "",
-    "/v1/catalog/service/": "",
-    "/v1/catalog/connect/": "",
-    "/v1/health/service/": "",
-    "/v1/health/connect/": "",
-    "/v1/health/ingress/": "",
-    "/v1/query/": "/execute",
-}
 
 #: Endpoints whose cache entries depend on the filter: those that list instances of a service.
-FILTERED = frozenset(
-    {
-        "/v1/catalog/service/",
-        "/v1/catalog/connect/",
-        "/v1/health/service/",
-        "/v1/health/connect/",
-        "/v1/health/ingress/",
-    }
-)
+FILTERED = ("/v1/catalog/service/", "/v1/catalog/connect/", "/v1/health/")
 
 #: Endpoints whose cache entries Consul refreshes in the background.
-REFRESHED = frozenset({"/v1/catalog/services", *FILTERED})
+REFRESHED = ("/v1/catalog/services", *FILTERED)
 
 
-class CachedAnswer:
-    """The cache result of one request with `?cached`."""
+class CacheControl(msgspec.Struct, frozen=True):
+    """The `Cache-Control` directives that affect cached reads. Times are in seconds."""
 
-    __slots__ = ("age_s", "hit")
+    max_age_s: int | None = None
+    must_revalidate: bool = False
+    stale_if_error_s: int = 0
 
-    def __init__(self) -> None:
-        self.hit = False
-        self.age_s = 0.0
+    def allows(self, age_s: float) -> bool:
+        """Whether a cached response of this age may be returned."""
+        too_old = self.max_age_s is not None and 0 < self.max_age_s < age_s
+        return not (self.must_revalidate or too_old)
 
-    def headers(self) -> list[tuple[str, str]]:
-        if not self.hit:
-            return [("X-Cache", "MISS")]
-        return [("X-Cache", "HIT"), ("Age", f"{self.age_s:.0f}")]
+    @staticmethod
+    def read(header: str) -> CacheControl:
+        """Parse the header. Raise `HttpError` 400 if a number is invalid."""
+        max_age, revalidate, stale_if_error = None, False, 0
+        for directive in header.lower().split(",") if header else ():
+            name, _, value = directive.strip().partition("=")
+            if name == "must-revalidate":
+                revalidate = True
+            elif name == "max-age":
+                max_age = _seconds(value)
+                revalidate = revalidate or max_age == 0
+            elif name == "stale-if-error":
+                stale_if_error = _seconds(value)
+        return CacheControl(max_age, revalidate, stale_if_error)
+
+
+def _seconds(text: str) -> int:
+    if not re.fullmatch(r"[+-]?[0-9]{1,18}", text):
+        raise INVALID_CACHE_CONTROL.error()
+    return int(text)
 
 
 class AnswerCache:
@@ -87,67 +82,45 @@ class AnswerCache:
         #: Query -> when it was last a MISS, and when it was last made.
         self._times: OrderedDict[object, tuple[float, float]] = OrderedDict()
 
-    def attach(self, request: ApiRequest) -> None:
-        """Route the reads of this request through the cache, if its endpoint supports that."""
-        ending = CACHEABLE.get(request.pattern)
-        allowed = request.agent.config.http_config.use_cache
-        if ending is None or not allowed or not request.argument.endswith(ending):
-            return
-        request.cached = CachedAnswer()
-        backend = _CachingBackend(request.agent.backend, self, request)
-        request.agent = replace(request.agent, backend=backend)
+    def attached(self, request: ApiRequest) -> ApiRequest:
+        """Return the request with an agent whose reads go through the cache."""
+        cached, agent = CachedReads(self, request), copy(request.agent)
+        agent.read = cached.read
+        return replace(request, agent=agent, cached=cached)
 
-    def record(self, request: ApiRequest, question: object, *, waited: bool = False) -> None:
-        """Set the request's cache result for a `question` answered now.
+    def record(self, request: ApiRequest, question: object, waited: bool) -> list[tuple[str, str]]:
+        """Remember that a `question` was answered now, and return the headers of the response.
 
         `waited`: the read had to wait for a change, so no cache entry could have answered it.
         """
-        assert request.cached is not None  # only requests with `?cached` get here
         now = self._clock()
         fetched_s, asked_s = self._times.pop(question, (now, now - ENTRY_TTL_S))
-        age_s = 0.0 if request.pattern in REFRESHED else now - fetched_s
-        hit = now - asked_s < ENTRY_TTL_S and not waited
-        if request.pattern not in REFRESHED:
-            control = CacheControl.read(request.headers.get("cache-control", ""))
-            hit = hit and control.allows(age_s)
+        hit, age_s = now - asked_s < ENTRY_TTL_S and not waited, 0.0
+        if not request.pattern.startswith(REFRESHED):
+            age_s = now - fetched_s
+            hit = hit and CacheControl.read(CACHE_CONTROL.of(request)).allows(age_s)
         self._times[question] = (fetched_s if hit else now, now)
         if len(self._times) > ENTRIES_MAX:
             self._times.popitem(last=False)
-        request.cached.hit, request.cached.age_s = hit, age_s
-
-    def __len__(self) -> int:
-        return len(self._times)
+        return [("X-Cache", "HIT"), ("Age", f"{age_s:.0f}")] if hit else [("X-Cache", "MISS")]
 
 
-class _CachingBackend:
-    """The agent's backend for one request with `?cached`."""
+class CachedReads:
+    """The reads of one request with `?cached`. `headers` describe the last one."""
 
-    def __init__(self, below: Backend, cache: AnswerCache, request: ApiRequest) -> None:
-        self._below, self._cache, self._request = below, cache, request
+    def __init__(self, cache: AnswerCache, request: ApiRequest) -> None:
+        self._cache, self._request = cache, request
+        self.headers: list[tuple[str, str]] = []
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         request = self._request
-        result, waited = await self._answer(query, options)
-        if request.cached is not None:
-            expression = request.query.get("filter") if request.pattern in FILTERED else ""
-            question = (request.agent.datacenter, repr(query), expression)
-            self._cache.record(request, question, waited=waited)
+        result = await request.agent.read(query, replace(options, min_index=0, wait_ms=0))
+        waits = options.min_index > 0 and result.index <= options.min_index
+        if waits:
+            result = await request.agent.read(query, options)
+        expression = FILTER.of(request) if request.pattern.startswith(FILTERED) else ""
+        self.record((request.agent.datacenter, repr(query), expression), waited=waits)
         return result
 
-    async def _answer(self, query: Query, options: ReadOptions) -> tuple[ReadResult, bool]:
-        """Return the result, and whether the read had to wait for a change."""
-        if options.min_index:
-            present = msgspec.structs.replace(options, min_index=0, wait_ms=0)
-            result = await self._below.read(query, present)
-            if result.index > options.min_index:
-                return result, False
-        return await self._below.read(query, options), options.min_index > 0
-
-    async def write(self, command: Command) -> Any:
-        return await self._below.write(command)
-
-    async def ask(self, call: Call[T]) -> T:
-        return await self._below.ask(call)
-
-    def statistics(self) -> dict[str, dict[str, str]]:
-        return self._below.statistics()
+    def record(self, question: object, *, waited: bool = False) -> None:
+        self.headers = self._cache.record(self._request, question, waited)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import Any
 
 from registry import errors
@@ -35,15 +36,15 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
 NO_LEADER = "No cluster leader"
 
 
-def raise_refused(refused: Refused) -> None:
-    """Raise the `HttpError` for a rejected command."""
-    raise HttpError(REFUSED_STATUS.get(refused.kind, 500), refused.reason)
+def to_error(refused: Refused, headers: Iterable[tuple[str, str]] = ()) -> HttpError:
+    """Return the error for a rejected command or query."""
+    return HttpError(REFUSED_STATUS.get(refused.kind, 500), refused.reason, tuple(headers))
 
 
-def check(result: Any) -> Any:
+def accepted(result: Any) -> Any:
     """Return the result of a command. Raise `HttpError` if the command was rejected."""
     if isinstance(result, Refused):
-        raise_refused(result)
+        raise to_error(result)
     return result
 
 

@@ -1,7 +1,7 @@
 """`/v1/openapi.json`: the OpenAPI 3.1 document of the API, made from the routes.
 
 Each route describes itself (`registry.http.operations`). This module adds what applies to all
-requests: general errors, the agent's cache, and authentication. A plugin route without a
+requests: general errors and authentication. A plugin route without a
 description is listed with the first line of its handler's docstring. A core route without one only
 returns errors and is not listed.
 """
@@ -19,14 +19,7 @@ import msgspec
 from msgspec import UnsetType
 
 from registry import COMPATIBLE_VERSION
-from registry.http.api import (
-    JSON_TYPE,
-    ApiRequest,
-    ApiResponse,
-    Handler,
-    Routes,
-)
-from registry.http.caching import CACHEABLE
+from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Handler, Routes
 from registry.http.operations import (
     NOTHING,
     TEXT_MEDIA,
@@ -34,10 +27,12 @@ from registry.http.operations import (
     Operation,
     Parameter,
     Refusal,
+    argument,
 )
-from registry.http.options import ABSENT, CACHED, PRETTY, argument, shows
-from registry.http.pipeline import BLOCKED, NAMESPACED, RESTRICTED
+from registry.http.params import ABSENT, DATACENTER, PRETTY
+from registry.http.pipeline import BLOCKED, RESTRICTED
 from registry.http.routing import RoutedPattern, Router
+from registry.http.targets import NAMESPACED
 
 PATH: Final = "/v1/openapi.json"
 
@@ -91,14 +86,9 @@ def routes_of(router: Router) -> Routes:
     routes = Routes()
     made: list[bytes] = []
 
-    @routes.get(
-        PATH,
-        Operation(
-            summary="Describe this API",
-            answers=shows({"type": "object"}, "An OpenAPI 3.1 document"),
-        ),
-    )
+    @routes.get(PATH, Answer({"type": "object"}, "An OpenAPI 3.1 document"))
     async def openapi(request: ApiRequest) -> ApiResponse:
+        """Describe this API."""
         if not made:
             made.append(await asyncio.to_thread(_encoded, router.endpoints()))
         return ApiResponse(200, made[0], JSON_TYPE, is_json=True)
@@ -180,15 +170,14 @@ def default_operation(pattern: str, handler: Handler) -> Operation:
     about = inspect.getdoc(handler) or f"Served by a plugin at {pattern}"
     rest = (argument("rest", "What follows."),) if pattern.endswith("/") else ()
     anything = (Answer({}, media=("*/*",)),)
-    return Operation(summary=about.partition("\n")[0], path=rest, answers=anything)
+    summary = about.partition("\n")[0]
+    return Operation(summary=summary, path=rest, parameters=(DATACENTER,), answers=anything)
 
 
 def _completed(pattern: str, form: Operation) -> Operation:
     parameters, refusals = [*form.parameters, PRETTY], list(_BY_RIM)
     if pattern.startswith(NAMESPACED):
         parameters.extend(ABSENT)
-    if pattern in CACHEABLE and form.path_template().endswith(CACHEABLE[pattern]):
-        parameters.append(CACHED)
     if form.path:
         refusals.extend(_BY_ROUTER)
     return msgspec.structs.replace(
@@ -229,7 +218,7 @@ def _parameter(parameter: Parameter, shared: _Shared) -> dict[str, Any]:
         "name": parameter.name,
         "in": parameter.place,
         "description": parameter.about,
-        "required": parameter.required,
+        "required": parameter.required or parameter.missing is not None,
         "schema": {"type": "array", "items": schema} if parameter.repeated else schema,
     }
     if parameter.place == "query" and "" in schema.get("enum", ()):

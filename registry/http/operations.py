@@ -1,8 +1,8 @@
-"""Descriptions of operations: parameters, body, responses and errors, for `/v1/openapi.json`.
+"""The parts of an operation: parameters, body, responses and errors.
 
-Each route has an `Operation` for each form of its path. Parameters and other parts that several
-operations share are defined in `registry.http.options`. A parameter lists the errors that it can
-cause.
+Each route has an `Operation` for each form of its path. A handler reads a parameter and raises an
+error through the same object that describes it in `/v1/openapi.json`: `FLAGS.of(request)`,
+`raise UNKNOWN.error(name)`. `registry.http.params` has the parameters that operations share.
 
 In the text of a `Refusal`, "…" matches any text: `unknown service ID: …`. From status 500 up, the
 listed texts are complete: no other text occurs. Consul's servers return 500 for many client errors,
@@ -13,10 +13,18 @@ and clients look for these texts, so they are kept. All other errors of clients 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
+
+from registry.errors import RegistryError
+from registry.values.quote import quote
+
+if TYPE_CHECKING:
+    from registry.http.api import ApiRequest
+
+T = TypeVar("T")
 
 JSON_MEDIA: Final = "application/json"
 TEXT_MEDIA: Final = "text/plain"
@@ -24,10 +32,15 @@ BYTES_MEDIA: Final = "application/octet-stream"
 
 Schema = Mapping[str, Any]
 
+
+def one_of(*texts: str) -> Schema:
+    return {"type": "string", "enum": list(texts)}
+
+
 TEXT: Final[Schema] = {"type": "string"}
 #: Schema of a parameter without a value.
-PRESENT: Final[Schema] = {"type": "string", "enum": [""]}
-BOOLEAN: Final[Schema] = {"type": "string", "enum": ["true", "false", "1", "0"]}
+PRESENT: Final[Schema] = one_of("")
+BOOLEAN: Final[Schema] = one_of("true", "false", "1", "0")
 UINT64: Final[Schema] = {"type": "integer", "minimum": 0, "maximum": (1 << 64) - 1}
 DURATION: Final[Schema] = {
     "type": "string",
@@ -39,8 +52,19 @@ BYTES: Final[Schema] = {"type": "string", "format": "binary"}
 #: Shape of a response without a body.
 NOTHING: Final = None
 
+#: Response headers of reads. `X-Consul-Index` is the value for the next request's `index`.
+INDEX_HEADERS: Final = ("X-Consul-Index", "X-Consul-KnownLeader", "X-Consul-LastContact")
 
+_GAP: Final = re.compile('"…"|…')
 _SYNTAX: Final = re.compile(r"[\\^$.|?*+()\[\]{}]")
+
+
+class HttpError(RegistryError):
+    """Makes the API respond with this status, text and headers."""
+
+    def __init__(self, status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> None:
+        self.status, self.text, self.headers = status, text, headers
+        super().__init__(text)
 
 
 class Refusal(msgspec.Struct, frozen=True):
@@ -49,13 +73,24 @@ class Refusal(msgspec.Struct, frozen=True):
     status: int
     text: str = ""
 
+    def error(self, *details: Any, headers: Iterable[tuple[str, str]] = ()) -> HttpError:
+        """Return the error to raise. Each "…" becomes a detail, escaped if it is in quotes."""
+        left = iter(details)
+        text = _GAP.sub(lambda gap: (str if gap[0] == "…" else quote)(next(left)), self.text)
+        return HttpError(self.status, text, tuple(headers))
+
     def pattern(self) -> str:
         """Return the text as an unanchored regular expression in the dialect of JSON Schema."""
         return r"[\s\S]*".join(_SYNTAX.sub(r"\\\g<0>", part) for part in self.text.split("…"))
 
 
-class Parameter(msgspec.Struct, frozen=True):
-    """A query parameter, a header or a part of the path."""
+def rejections(*texts: str) -> tuple[Refusal, ...]:
+    """Describe errors with status 500 whose texts a lower layer makes."""
+    return tuple(Refusal(500, text) for text in texts)
+
+
+class Parameter(msgspec.Struct, frozen=True, eq=False):
+    """A text in the query, in a header or in the path. Subclasses have other types."""
 
     name: str
     about: str
@@ -64,6 +99,83 @@ class Parameter(msgspec.Struct, frozen=True):
     repeated: bool = False
     required: bool = False
     refusals: tuple[Refusal, ...] = ()
+    #: The error if the request has no value. It makes the parameter required.
+    missing: Refusal | None = None
+
+    def of(self, request: ApiRequest) -> Any:
+        """Return the first value or "", or the list of all values if it may be repeated."""
+        value = request.query.get_all(self.name) if self.repeated else self.text_of(request)
+        if not value and self.missing:
+            raise self.missing.error()
+        return value
+
+    def is_in(self, request: ApiRequest) -> bool:
+        """Whether the query string has the parameter, even without a value."""
+        return self.name in request.query
+
+    def text_of(self, request: ApiRequest) -> str:
+        if self.place == "query":
+            return request.query.get(self.name)
+        if self.place == "header":
+            return request.headers.get(self.name.lower(), "")
+        return valid_text(request.argument)
+
+    def bytes_of(self, request: ApiRequest) -> bytes:
+        """Return the value as the client sent it, which may be invalid UTF-8."""
+        if self.place == "path":
+            return request.argument.encode("utf-8", "surrogateescape")
+        return request.query.get_bytes(self.name)
+
+    def all_refusals(self) -> tuple[Refusal, ...]:
+        return (self.missing, *self.refusals) if self.missing else self.refusals
+
+
+class QueryFlag(Parameter, frozen=True):
+    """A query parameter that is on if it is present, whatever its value."""
+
+    schema: Schema = msgspec.field(default_factory=lambda: PRESENT)
+
+    def of(self, request: ApiRequest) -> bool:
+        return self.name in request.query
+
+
+class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
+    """A query parameter whose text `parse` converts."""
+
+    parse: Callable[[str], T]
+    #: The error if `parse` raises `ValueError`. A "…" in quotes is the value, another the reason.
+    invalid: Refusal
+    #: Whether an empty value is parsed, too. Otherwise it counts as missing.
+    parses_empty: bool = False
+
+    def of(self, request: ApiRequest) -> T | None:
+        """Return the value, or None if it is missing."""
+        query = request.query
+        if self.name in query and ((text := query.get(self.name)) or self.parses_empty):
+            try:
+                return self.parse(text)
+            except ValueError as problem:
+                details = (text, problem) if '"…"' in self.invalid.text else (problem,)
+                raise self.invalid.error(*details) from None
+        if self.missing:
+            raise self.missing.error()
+        return None
+
+    def all_refusals(self) -> tuple[Refusal, ...]:
+        return (*super().all_refusals(), self.invalid)
+
+
+def argument(name: str, about: str, missing: str = "", schema: Schema = TEXT) -> Parameter:
+    """Return a parameter in the path. `missing` is the error text if it is empty."""
+    refusal = Refusal(400, missing) if missing else None
+    return Parameter(name, about, schema, "path", required=True, missing=refusal)
+
+
+def valid_text(text: str) -> str:
+    """Replace invalid UTF-8 by U+FFFD, as in JSON, so that the text can be stored."""
+    if text.isascii():
+        return text
+    return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
 
 
 class Body(msgspec.Struct, frozen=True):
@@ -86,6 +198,9 @@ class Answer(msgspec.Struct, frozen=True):
     headers: tuple[str, ...] = ()
 
 
+PLAIN_TEXT: Final = Answer(TEXT, media=(TEXT_MEDIA,))
+
+
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
     """One form of a route.
 
@@ -99,6 +214,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     answers: tuple[Answer, ...] = (Answer(about="Done"),)
     refusals: tuple[Refusal, ...] = ()
     about: str = ""
+    #: Parameters that only some bodies use. The pipeline leaves them to the handler.
+    conditional: tuple[Parameter, ...] = ()
 
     def path_template(self) -> str:
         return "".join(part if isinstance(part, str) else f"{{{part.name}}}" for part in self.path)
@@ -106,13 +223,13 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     def all_parameters(self) -> list[Parameter]:
         """Return the parameters of the path, then the others."""
         in_path = [part for part in self.path if isinstance(part, Parameter)]
-        return [*in_path, *self.parameters]
+        return [*in_path, *self.parameters, *self.conditional]
 
     def all_refusals(self) -> list[Refusal]:
         """Return the distinct errors of the operation, its parameters and its body."""
         found = list(self.refusals)
         for parameter in self.all_parameters():
-            found.extend(parameter.refusals)
+            found.extend(parameter.all_refusals())
         if self.body is not None:
             found.extend(self.body.refusals)
         return list(dict.fromkeys(found))

@@ -21,15 +21,23 @@ from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Meter
-from registry.http import params
 from registry.http.allowed_hosts import READING, AllowedHosts
-from registry.http.api import ApiRequest, ApiResponse, HttpError, decode_path, text_response
+from registry.http.api import (
+    ApiRequest,
+    ApiResponse,
+    HttpError,
+    decode_path,
+    parse_query,
+    text_response,
+)
 from registry.http.caching import AnswerCache
 from registry.http.errors import to_response
 from registry.http.formatting import format_body
+from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
 from registry.http.shared_reads import SharedReads
+from registry.http.targets import resolve
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
@@ -46,20 +54,6 @@ HTML_TYPE = "text/html; charset=utf-8"
 BODY_BYTES_MAX = 8 << 20
 
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
-
-#: Endpoints that support namespaces in Consul, and here reject requests with one.
-NAMESPACED = (
-    "/v1/kv/",
-    "/v1/session/",
-    "/v1/catalog/",
-    "/v1/health/",
-    "/v1/agent/service",
-    "/v1/agent/check",
-    "/v1/agent/maintenance",
-    "/v1/agent/health/",
-    "/v1/config",
-    "/v1/internal/ui/",
-)
 
 
 @dataclass(slots=True)
@@ -206,7 +200,7 @@ class RequestPipeline:
     async def _serve(self, incoming: IncomingRequest, path: str, match: Match) -> ApiResponse:
         started = time.perf_counter_ns()
         try:
-            query = params.parse_query(incoming.query)
+            query = parse_query(incoming.query)
         except ValueError as problem:
             logger.error("Failed to decode query: from=%s error=%s", _address(incoming), problem)
             return ApiResponse(500, headers=[("Vary", "Accept-Encoding")])
@@ -221,7 +215,6 @@ class RequestPipeline:
             read_parts=incoming.body_parts,
             client=incoming.client,
             pattern=match.endpoint.pattern,
-            cache=self.cache,
             shared=self._shared,
         )
         hosts, headers = self._allowed_hosts, incoming.headers
@@ -243,7 +236,7 @@ class RequestPipeline:
         if logger.isEnabledFor(logging.DEBUG):
             latency = format_duration(took_ns)
             logger.debug("Request finished: %s latency=%s", _described(request, incoming), latency)
-        pretty = self._pretty_always or "pretty" in query
+        pretty = self._pretty_always or PRETTY.name in query
         await format_body(response, pretty, headers.get("accept-encoding"))
         return response
 
@@ -264,13 +257,9 @@ class RequestPipeline:
             if method == "OPTIONS":
                 return ApiResponse(headers=[("Allow", endpoint.allow)])
             raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
-        if "cached" in request.query:
-            self.cache.attach(request)
         if self._writers and method not in READING:
             self._validate_writer(request.client[0])
-        if request.pattern.startswith(NAMESPACED):
-            params.refuse_namespace(request)
-        return await handler(request)
+        return await handler(resolve(request, endpoint.operations[method], self.cache))
 
     def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.

@@ -44,7 +44,7 @@ class PluginMiddleware:
         try:
             identity = await self._identity(call)
             call = replace(call, identity=identity)
-            request = dataclasses.replace(request, identity=identity)
+            request = replace(request, identity=identity)
             around = [each for each in self.middleware if call.path.startswith(each.prefix)]
             answer, passed = await _before(around, call)
             response = _response(answer) if answer is not None else await handle(request)

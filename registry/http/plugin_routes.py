@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable
-from dataclasses import replace
 from functools import wraps
 from typing import Any, TypeVar, cast
+
+from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
 from registry.http import openapi
 from registry.http.api import ApiRequest, ApiResponse, Handler, Route
 from registry.http.routing import Router
+from registry.http.targets import validate_datacenter
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 
 T = TypeVar("T")
@@ -43,6 +45,7 @@ def add_plugin_routes(
 def _handler_of(route: HttpRoute) -> Handler:
     @wraps(route.handler)
     async def handle(request: ApiRequest) -> ApiResponse:
+        validate_datacenter(request)
         response: ApiResponse = await route.handler(
             _request_for_plugin(request, asyncio.get_running_loop())
         )
@@ -79,7 +82,7 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
         return await run_on(read_body(limit), loop)
 
     agent = cast("AgentFacade", PluginAgent(request.agent, loop))
-    return replace(request, agent=agent, read_body=read_body_on_loop, cache=None, cached=None)
+    return replace(request, agent=agent, read_body=read_body_on_loop)
 
 
 async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:

@@ -6,13 +6,16 @@
         return json_response([key.decode() for key, _ in result.value], result)
 
 With `min_index` in the options, a read blocks until its index is higher, for `wait_ms` at most.
-`READ` describes the parameters of `read_options`, for the `operations` of a route.
+`READ` describes the parameters of `read_options`, for the `operations` of a route. With them, or
+without any `operations`, `request.agent` reads and writes in the datacenter of `?dc=`.
 """
 
 from __future__ import annotations
 
-from registry.http.options import INDEX_HEADERS, READ
-from registry.http.params import read_options
+from registry.http.api import ApiRequest, HttpError
+from registry.http.operations import INDEX_HEADERS
+from registry.http.params import DATACENTER, READ
+from registry.http.targets import parse_options
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvEntry, KvGet
@@ -28,3 +31,10 @@ __all__ = [
     "ReadResult",
     "read_options",
 ]
+
+
+def read_options(request: ApiRequest) -> ReadOptions:
+    """Return the read options of the request. Raise `HttpError` if they are invalid."""
+    if DATACENTER.of(request) not in ("", request.agent.datacenter):
+        raise HttpError(500, "?dc= needs READ among the parameters of this route's operation")
+    return parse_options(request)

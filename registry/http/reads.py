@@ -8,16 +8,18 @@ from typing import Any, TypeVar
 import msgspec
 
 from registry.errors import NoPath
-from registry.http.api import ApiRequest, ApiResponse, HttpError, encode_json, index_headers
+from registry.http.api import (
+    JSON_TYPE,
+    ApiRequest,
+    HttpError,
+    ReadResponse,
+    encode_json,
+    index_headers,
+)
 from registry.http.filter import Predicate, compile_filter, prepare_parser
 from registry.http.long_answers import list_response
-from registry.http.params import (
-    read_headers,
-    read_options,
-    read_response,
-    switch_datacenter,
-)
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META, TAG
+from registry.state.base import Query, ReadResult
 from registry.state.pages import Pages
 
 T = TypeVar("T")
@@ -26,23 +28,7 @@ T = TypeVar("T")
 NEAR_AGENT = "_agent"
 
 
-def options_of(request: ApiRequest) -> ReadOptions:
-    """Return the read options of the request.
-
-    In Consul, a server makes these errors, and adds the index headers of an empty result. Some
-    clients read the headers first, so they are added here, too.
-    """
-    try:
-        return read_options(request)
-    except HttpError as problem:
-        if problem.status != 500:
-            raise
-        raise _refused_read(problem.status, problem.text, problem.headers) from None
-
-
-def _refused_read(status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> HttpError:
-    nothing = ReadResult(index=0, value=None, known_leader=False)
-    return HttpError(status, text, (*headers, *index_headers(nothing)))
+CONSISTENCY_NAMES = {"default": "leader", "stale": "stale", "consistent": "consistent"}
 
 
 async def ask(
@@ -53,27 +39,40 @@ async def ask(
     `at_once` ignores `?index=` and does not block. With `takes_pages`, a long list is returned as
     `Pages`.
     """
-    options = options_of(request)  # first: `?cached` may replace the request's backend
+    options = request.options
     if takes_pages:
         options = msgspec.structs.replace(options, takes_pages=True)
     if at_once:
         options = msgspec.structs.replace(options, min_index=0, wait_ms=0)
-    return await _read(request, query, options)
-
-
-async def _read(request: ApiRequest, query: Query, options: ReadOptions) -> ReadResult:
     try:
         return await request.agent.read(query, options)
     except NoPath as problem:
-        raise _refused_read(500, str(problem)) from problem
+        raise refused_read(NO_PATH.error()) from problem
+
+
+def refused_read(problem: HttpError) -> HttpError:
+    """Return the error with the index headers of an empty result.
+
+    In Consul, a server rejects unknown datacenters and invalid filters, and adds these headers.
+    Some clients read the headers first.
+    """
+    nothing = ReadResult(index=0, value=None, known_leader=False)
+    return HttpError(problem.status, problem.text, tuple(index_headers(nothing)))
+
+
+def read_response(request: ApiRequest, query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
+    """Return `value` as JSON with all headers of a read."""
+    headers = index_headers(meta)
+    if query.tells_consistency:
+        headers.append(("X-Consul-Effective-Consistency", CONSISTENCY_NAMES[meta.mode]))
+    if request.cached is not None:
+        headers.extend(request.cached.headers)
+    return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
 async def answer(
-    request: ApiRequest,
-    query: Query,
-    show: Callable[[Any], Any],
-    kind: type | None = None,
-) -> ApiResponse:
+    request: ApiRequest, query: Query, show: Callable[[Any], T], kind: type | None = None
+) -> ReadResponse[list[T]]:
     """Return the items that `query` finds, converted by `show` and filtered by `?filter=`.
 
     `kind` is the type of the shown items, or None if the listing does not support filters.
@@ -86,8 +85,8 @@ async def answer(
         shown = apply_filter(fits, (show(row),))
         return encode_json(shown[0]) if shown else None
 
-    response = await list_response(meta, show_json)
-    response.headers.extend(read_headers(request, query, meta))
+    response = read_response(request, query, meta, list[T]())
+    response.body, response.pieces = b"", (await list_response(meta, show_json)).pieces
     return response
 
 
@@ -100,22 +99,19 @@ async def ask_filtered(
     filter before reading or blocking. `kind` is the type of the shown items, or None if the
     listing does not support filters.
     """
-    options = options_of(request)
-    if takes_pages:
-        options = msgspec.structs.replace(options, takes_pages=True)
-    if kind and "filter" in request.query:
-        await prepare_parser()
-    fits = _filter_of(request, kind)
-    return await _read(request, query, options), fits
-
-
-def _filter_of(request: ApiRequest, kind: type | None) -> Predicate | None:
-    if not kind or not (expression := valid_text(request.query.get("filter"))):
-        return None
     try:
-        return compile_filter(expression, kind)
+        fits = await filter_of(request, kind) if kind else None
     except HttpError as problem:
-        raise _refused_read(problem.status, problem.text, problem.headers) from None
+        raise refused_read(problem) from None
+    return await ask(request, query, takes_pages=takes_pages), fits
+
+
+async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:
+    """Compile `?filter=` for items of a type. Return None if there is no filter."""
+    if not (expression := FILTER.of(request)):
+        return None
+    await prepare_parser()
+    return compile_filter(expression, kind)
 
 
 def apply_filter(fits: Predicate | None, items: Iterable[T]) -> list[T]:
@@ -127,36 +123,16 @@ def apply_filter(fits: Predicate | None, items: Iterable[T]) -> list[T]:
 
 def node_meta(request: ApiRequest) -> dict[str, str]:
     """Return the pairs of the repeatable `?node-meta=k:v`. Without colon, the value is ""."""
-    pairs = (valid_text(given).partition(":") for given in request.query.get_all("node-meta"))
+    pairs = (given.partition(":") for given in NODE_META.of(request))
     return {key: value for key, _, value in pairs}
 
 
 def near(request: ApiRequest) -> str:
     """Return the node to sort by, or ""."""
-    given = valid_text(request.query.get("near"))
+    given: str = NEAR.of(request)
     return request.agent.node_name if given == NEAR_AGENT else given
 
 
 def tags(request: ApiRequest) -> tuple[str, ...] | None:
     """Return the values of `?tag=`, which may be repeated, or None if it is missing."""
-    return tuple(map(valid_text, request.query.get_all("tag"))) if "tag" in request.query else None
-
-
-def required_argument(request: ApiRequest, missing: str) -> str:
-    """Return the argument of the path. If it is empty, raise `HttpError` 400 with `missing`."""
-    if not request.argument:
-        raise HttpError(400, missing)
-    return valid_text(request.argument)
-
-
-def valid_text(text: str) -> str:
-    """Replace invalid UTF-8 by U+FFFD, as in JSON, so that the text can be stored."""
-    if text.isascii():
-        return text
-    return text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
-
-
-def use_datacenter(request: ApiRequest, datacenter: str) -> None:
-    """Switch to a datacenter, "" for the current one. Raise `HttpError` 500 if it is unknown."""
-    if datacenter:
-        switch_datacenter(request, datacenter)
+    return tuple(TAG.of(request)) or None

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
-from registry.http.operations import Operation, Refusal
-from registry.http.options import argument
+from registry.http.api import ApiRequest, ApiResponse, Routes
+from registry.http.bodies import json_body
+from registry.http.operations import TEXT, Refusal, argument
 
 routes = Routes()
 
-DISABLED = "ACL support disabled"
+DISABLED = Refusal(401, "ACL support disabled")
 
 #: Patterns and methods of the old and the new ACL API.
 OPERATIONS = {
@@ -46,22 +46,21 @@ OPERATIONS = {
 }
 
 
+@routes.put(
+    "/v1/agent/token/",
+    argument("kind", "The kind of token."),
+    json_body({"type": "object", "properties": {"Token": TEXT}}),
+    DISABLED,
+)
 async def disabled(request: ApiRequest) -> ApiResponse:
-    raise HttpError(401, DISABLED)
+    """Not supported: always rejected, since there is no access control."""
+    raise DISABLED.error()
 
 
 _ID = argument("id", "The id or the name of the object.")
 
 
-def _operation(pattern: str) -> Operation:
-    return Operation(
-        summary="Not supported: always rejected, since there is no access control",
-        path=(_ID,) if pattern.endswith("/") else (),
-        answers=(),
-        refusals=(Refusal(401, DISABLED),),
-    )
-
-
 for _pattern, _methods in OPERATIONS.items():
+    _path = (_ID,) if _pattern.endswith("/") else ()
     for _method in _methods.split():
-        routes.add(_method, _pattern, _operation(_pattern))(disabled)
+        routes.add(_method, _pattern, *_path, DISABLED)(disabled)

@@ -1,6 +1,6 @@
 """`/v1/agent`: information about the agent, and commands to it.
 
-Configuration, host, members, metrics, live log and plugins; join, leave, reload, tokens.
+Configuration, host, members, metrics, live log and plugins; join, leave and reload.
 """
 
 from __future__ import annotations
@@ -31,20 +31,19 @@ from registry.http.api import (
     empty_response,
     json_response,
 )
-from registry.http.endpoints.acl import DISABLED
 from registry.http.endpoints.coordinate import CoordinateView, point_view
-from registry.http.filter import compile_filter, prepare_parser
 from registry.http.operations import (
-    PRESENT,
-    TEXT,
-    TEXT_MEDIA,
+    PLAIN_TEXT,
     Answer,
-    Operation,
     Parameter,
+    QueryFlag,
     Refusal,
+    argument,
+    one_of,
+    rejections,
 )
-from registry.http.options import FILTER, argument, json_body, shows
-from registry.http.reads import apply_filter
+from registry.http.params import FILTER
+from registry.http.reads import apply_filter, filter_of
 from registry.http.shapes.debug_config import debug_config, shown_config
 from registry.plugins.shown_settings import shown_unread
 from registry.values.members import Member
@@ -52,8 +51,24 @@ from registry.values.quote import listed
 
 routes = Routes()
 
-NO_SEGMENTS = "Network segments are not supported in this version of Consul"
-NO_PROMETHEUS = "Prometheus is not enabled since its retention time is not positive"
+_NO_SEGMENTS = Refusal(500, "Network segments are not supported in this version of Consul")
+_WAN_SEGMENT = Refusal(400, "Cannot provide a segment with wan=true")
+_NO_SERVER = Refusal(500, "Must be a server to join WAN cluster")
+_NO_NODE = Refusal(500, "agent: No node found with name '…'")
+_NO_PROMETHEUS = Refusal(415, "Prometheus is not enabled since its retention time is not positive")
+
+_LIST_WAN = Parameter("wan", "List the WAN pool, which spans all datacenters.", one_of("1"))
+_JOIN_WAN = Parameter("wan", "Join the WAN pool, which spans all datacenters.", one_of("1"))
+_SEGMENT = Parameter("segment", "Segments are not supported: `_all` or empty.", one_of("", "_all"))
+_PRUNE = QueryFlag("prune", "Also remove it from the list of members.")
+_FORMAT = Parameter("format", "`prometheus` for Prometheus's text format.", one_of("prometheus"))
+_LOG_JSON = QueryFlag("logjson", "Send each line as JSON.")
+_LOG_LEVEL = Parameter(
+    "loglevel",
+    "The lowest level to send.",
+    one_of("trace", "debug", "info", "warn", "error"),
+    refusals=(Refusal(400, "Bad request: Unknown log level: …"),),
+)
 
 PROMETHEUS_TYPES = ("application/openmetrics-text", "text/plain; version=0.0.4")
 
@@ -74,7 +89,7 @@ MemberObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed
 class SelfObject(TypedDict):
     Config: dict[str, Any]
     DebugConfig: dict[str, Any]
-    Coord: dict[str, Any]
+    Coord: CoordinateView | None
     Member: MemberObject
     Stats: dict[str, dict[str, str]]
     Meta: dict[str, str]
@@ -135,44 +150,32 @@ class HostObject(TypedDict):
     Errors: list[str] | None
 
 
-@routes.get(
-    "/v1/agent/self",
-    Operation(
-        summary="Return the agent's configuration, member and statistics", answers=shows(SelfObject)
-    ),
-)
-async def self_(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/agent/self")
+async def self_(request: ApiRequest) -> SelfObject:
+    """Return the agent's configuration, member and statistics."""
     agent = request.agent
-    return json_response(
-        {
-            "Config": {
-                "Datacenter": agent.datacenter,
-                "NodeName": agent.node_name,
-                "NodeID": agent.node_id,
-                "Revision": "",
-                "Server": agent.config.server,
-                "Version": COMPATIBLE_VERSION,
-            },
-            "DebugConfig": {**debug_config(agent.config), "Plugins": _shown_plugins(agent)},
-            "Coord": _coordinate(agent),
-            "Member": agent.membership.local_member(),
-            "Stats": statistics(agent),
-            "Meta": {"consul-network-segment": "", **agent.config.node_meta},
-        }
-    )
+    coordinate = agent.membership.coordinate()
+    return {
+        "Config": {
+            "Datacenter": agent.datacenter,
+            "NodeName": agent.node_name,
+            "NodeID": agent.node_id,
+            "Revision": "",
+            "Server": agent.config.server,
+            "Version": COMPATIBLE_VERSION,
+        },
+        "DebugConfig": {**debug_config(agent.config), "Plugins": _shown_plugins(agent)},
+        "Coord": None if agent.config.disable_coordinates else point_view(coordinate),
+        "Member": msgspec.to_builtins(agent.membership.local_member()),
+        "Stats": statistics(agent),
+        "Meta": {"consul-network-segment": "", **agent.config.node_meta},
+    }
 
 
-@routes.get(
-    "/v1/agent/version",
-    Operation(
-        summary="Return the Consul version that the API is compatible with",
-        answers=shows(VersionObject),
-    ),
-)
-async def version(request: ApiRequest) -> ApiResponse:
-    return json_response(
-        {"SHA": "", "BuildDate": _NO_DATE, "HumanVersion": COMPATIBLE_VERSION, "FIPS": ""}
-    )
+@routes.get("/v1/agent/version")
+async def version(request: ApiRequest) -> VersionObject:
+    """Return the Consul version that the API is compatible with."""
+    return {"SHA": "", "BuildDate": _NO_DATE, "HumanVersion": COMPATIBLE_VERSION, "FIPS": ""}
 
 
 def _shown_plugins(agent: AgentFacade) -> dict[str, Any]:
@@ -184,10 +187,6 @@ def _shown_plugins(agent: AgentFacade) -> dict[str, Any]:
     unread = {name: shown_unread(given) for name, given in section.settings.items()}
     in_force = agent.plugins.shown_settings() if agent.plugins is not None else {}
     return {**shown_config(section), "Settings": {**unread, **in_force}}
-
-
-def _coordinate(agent: AgentFacade) -> CoordinateView | None:
-    return None if agent.config.disable_coordinates else point_view(agent.membership.coordinate())
 
 
 #: Architecture names as Go spells them.
@@ -235,64 +234,35 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
 
 @routes.get(
     "/v1/agent/members",
-    Operation(
-        summary="List the members of the gossip pool",
-        parameters=(
-            Parameter(
-                "wan",
-                "List the WAN pool, which spans all datacenters.",
-                {"type": "string", "enum": ["1"]},
-            ),
-            Parameter(
-                "segment",
-                "Segments are not supported: `_all` or empty.",
-                {"type": "string", "enum": ["", "_all"]},
-                refusals=(
-                    Refusal(500, NO_SEGMENTS),
-                    Refusal(400, "Cannot provide a segment with wan=true"),
-                ),
-            ),
-            FILTER,
-        ),
-        answers=shows(list[MemberObject] | None),
-    ),
+    _LIST_WAN,
+    _SEGMENT,
+    FILTER,
+    Answer(list[MemberObject] | None),
+    _NO_SEGMENTS,
+    _WAN_SEGMENT,
 )
-async def members(request: ApiRequest) -> ApiResponse:
-    wan, segment = bool(request.query.get("wan")), request.query.get("segment")
-    if wan and segment not in ("", "_all"):
-        raise HttpError(400, "Cannot provide a segment with wan=true")
-    if segment not in ("", "_all"):
-        raise HttpError(500, NO_SEGMENTS)
-    shown = request.agent.membership.members(wan=wan)
-    if expression := request.query.get("filter"):
-        await prepare_parser()
-        shown = apply_filter(compile_filter(expression, MemberObject), shown)
-    return json_response(shown or None)  # null if the agent is not in this pool
+async def members(request: ApiRequest) -> list[Member] | None:
+    """List the members of the gossip pool."""
+    wan = bool(_LIST_WAN.of(request))
+    if _SEGMENT.of(request) not in ("", "_all"):
+        raise (_WAN_SEGMENT if wan else _NO_SEGMENTS).error()
+    fits = await filter_of(request, MemberObject)
+    # Null if the agent is not in this pool.
+    return apply_filter(fits, request.agent.membership.members(wan=wan)) or None
 
 
 @routes.put(
     "/v1/agent/join/",
-    Operation(
-        summary="Join the gossip pool of another agent",
-        path=(argument("address", "Address of that agent: `IP` or `IP:port`."),),
-        parameters=(
-            Parameter(
-                "wan",
-                "Join the WAN pool, which spans all datacenters.",
-                {"type": "string", "enum": ["1"]},
-            ),
-        ),
-        refusals=(
-            Refusal(500, "1 error occurred:\n\t* Failed to …"),
-            Refusal(500, "… errors occurred:\n\t* Failed to …"),
-            Refusal(500, "Must be a server to join WAN cluster"),
-        ),
-    ),
+    argument("address", "Address of that agent: `IP` or `IP:port`."),
+    _JOIN_WAN,
+    *rejections("1 error occurred:\n\t* Failed to …", "… errors occurred:\n\t* Failed to …"),
+    _NO_SERVER,
 )
-async def join(request: ApiRequest) -> ApiResponse:
-    wan = bool(request.query.get("wan"))
+async def join(request: ApiRequest) -> None:
+    """Join the gossip pool of another agent."""
+    wan = bool(_JOIN_WAN.of(request))
     if wan and not request.agent.config.server:
-        raise HttpError(500, "Must be a server to join WAN cluster")
+        raise _NO_SERVER.error()
     try:
         await request.agent.membership.join(request.argument, wan=wan)
     except RegistryError as problem:
@@ -301,49 +271,31 @@ async def join(request: ApiRequest) -> ApiResponse:
         if not reasons[0].startswith(("Failed to join", "Failed to resolve")):
             reasons = [f"Failed to join {host}: {problem}"]
         raise HttpError(500, listed(reasons)) from problem
-    return empty_response()
 
 
-@routes.put(
-    "/v1/agent/force-leave/",
-    Operation(
-        summary="Mark a failed member as left",
-        path=(argument("node", "The name of the member."),),
-        parameters=(Parameter("prune", "Also remove it from the list of members.", PRESENT),),
-        refusals=(Refusal(500, "agent: No node found with name '…'"),),
-    ),
-)
-async def force_leave(request: ApiRequest) -> ApiResponse:
-    prune = "prune" in request.query
+@routes.put("/v1/agent/force-leave/", argument("node", "The name of the member."), _PRUNE, _NO_NODE)
+async def force_leave(request: ApiRequest) -> None:
+    """Mark a failed member as left."""
     try:
-        await request.agent.membership.force_leave(request.argument, prune=prune)
+        await request.agent.membership.force_leave(request.argument, prune=_PRUNE.of(request))
     except NotFound as problem:
-        text = f"agent: No node found with name '{request.argument}'"
-        raise HttpError(500, text) from problem
-    return empty_response()
+        raise _NO_NODE.error(request.argument) from problem
 
 
-@routes.put(
-    "/v1/agent/leave",
-    Operation(summary="Leave the gossip pool and stop the agent"),
-)
-async def leave(request: ApiRequest) -> ApiResponse:
+@routes.put("/v1/agent/leave")
+async def leave(request: ApiRequest) -> None:
+    """Leave the gossip pool and stop the agent."""
     await request.agent.leave()
-    return empty_response()
 
 
 @routes.put(
     "/v1/agent/reload",
-    Operation(
-        summary="Read the configuration files again",
-        answers=(
-            Answer(about="Nothing changed"),
-            Answer(ReloadObject, "The changed items and the outcome for each"),
-        ),
-        refusals=(Refusal(500, "…"),),
-    ),
+    Answer(about="Nothing changed"),
+    Answer(ReloadObject, "The changed items and the outcome for each"),
+    Refusal(500, "…"),
 )
 async def reload(request: ApiRequest) -> ApiResponse:
+    """Read the configuration files again."""
     try:
         report = await request.agent.reload()
     except ConfigError as problem:
@@ -351,60 +303,28 @@ async def reload(request: ApiRequest) -> ApiResponse:
     return json_response(report.plain()) if report.items else empty_response()
 
 
-@routes.put(
-    "/v1/agent/token/",
-    Operation(
-        summary="Not supported: always rejected, since there is no access control",
-        path=(argument("kind", "The kind of token."),),
-        body=json_body({"type": "object", "properties": {"Token": TEXT}}),
-        answers=(),
-        refusals=(Refusal(401, DISABLED),),
-    ),
-)
-async def token(request: ApiRequest) -> ApiResponse:
-    raise HttpError(401, DISABLED)
-
-
-@routes.get(
-    "/v1/agent/plugins",
-    Operation(
-        summary="List the plugins with their statistics and errors",
-        answers=shows(list[PluginObject]),
-    ),
-)
-async def plugins(request: ApiRequest) -> ApiResponse:
-    return json_response(request.agent.plugins.report())
+@routes.get("/v1/agent/plugins", Answer(list[PluginObject]))
+async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
+    """List the plugins with their statistics and errors."""
+    return request.agent.plugins.report()
 
 
 # Metrics
 
 
-@routes.get(
-    "/v1/agent/metrics",
-    Operation(
-        summary="Return the metrics of the last interval",
-        parameters=(
-            Parameter(
-                "format",
-                "`prometheus` for Prometheus's text format.",
-                {"type": "string", "enum": ["prometheus"]},
-            ),
-        ),
-        answers=(Answer(MetricsObject), Answer(TEXT, media=(TEXT_MEDIA,))),
-        refusals=(Refusal(415, NO_PROMETHEUS),),
-    ),
-)
+@routes.get("/v1/agent/metrics", _FORMAT, Answer(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS)
 async def metrics(request: ApiRequest) -> ApiResponse:
+    """Return the metrics of the last interval."""
     agent = request.agent
     if not _wants_prometheus(request):
         return json_response(agent.metrics.summary())
     if agent.config.telemetry.prometheus_retention_time_ns <= 0:
-        raise HttpError(415, NO_PROMETHEUS)
+        raise _NO_PROMETHEUS.error()
     return ApiResponse(200, render(agent.metrics).encode(), CONTENT_TYPE)
 
 
 def _wants_prometheus(request: ApiRequest) -> bool:
-    if request.query.get("format") == "prometheus":
+    if _FORMAT.of(request) == "prometheus":
         return True
     accepted = request.headers.get("accept", "").replace(
         "text/plain;version", "text/plain; version"
@@ -415,29 +335,14 @@ def _wants_prometheus(request: ApiRequest) -> bool:
 # The live log
 
 
-@routes.get(
-    "/v1/agent/monitor",
-    Operation(
-        summary="Stream the log until the client disconnects",
-        parameters=(
-            Parameter(
-                "loglevel",
-                "The lowest level to send.",
-                {"type": "string", "enum": ["trace", "debug", "info", "warn", "error"]},
-                refusals=(Refusal(400, "Bad request: Unknown log level: …"),),
-            ),
-            Parameter("logjson", "Send each line as JSON.", PRESENT),
-        ),
-        answers=(Answer(TEXT, media=(TEXT_MEDIA,)),),
-    ),
-)
+@routes.get("/v1/agent/monitor", _LOG_LEVEL, _LOG_JSON, PLAIN_TEXT)
 async def monitor(request: ApiRequest) -> ApiResponse:
-    name = request.query.get("loglevel") or "INFO"
+    """Stream the log until the client disconnects."""
     try:
-        level = level_of(name)
+        level = level_of(_LOG_LEVEL.of(request) or "INFO")
     except ValueError as problem:
         raise HttpError(400, f"Bad request: {problem}") from problem
-    lines = _lines(request.agent.log_tap, level, as_json="logjson" in request.query)
+    lines = _lines(request.agent.log_tap, level, as_json=_LOG_JSON.of(request))
     return ApiResponse(200, content_type=TEXT_TYPE, stream=lines)
 
 
@@ -450,13 +355,11 @@ async def _lines(tap: LogTap, level: int, *, as_json: bool) -> AsyncIterator[byt
 # The host
 
 
-@routes.get(
-    "/v1/agent/host",
-    Operation(summary="Return facts about the agent's host", answers=shows(HostObject)),
-)
-async def host(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/agent/host", Answer(HostObject))
+async def host(request: ApiRequest) -> dict[str, Any]:
+    """Return facts about the agent's host."""
     path = request.agent.config.data_dir or "/"
-    return json_response(await asyncio.to_thread(_host_facts, path))
+    return await asyncio.to_thread(_host_facts, path)
 
 
 def _host_facts(path: str) -> dict[str, Any]:

@@ -1,40 +1,35 @@
-"""`/v1/agent/maintenance`: switches maintenance mode of the whole node on and off."""
+"""`/v1/agent/…/maintenance`: switches maintenance mode of the node or a service on and off."""
 
 from __future__ import annotations
 
-from registry.goflags import BOOLEANS
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, empty_response
-from registry.http.operations import Operation
-from registry.http.options import ENABLE, REASON
-from registry.http.params import refuse_namespace
-from registry.values.quote import quote
+from registry.http.api import ApiRequest, Routes
+from registry.http.operations import Parameter, Refusal, argument
+from registry.http.params import ENABLE
 
 routes = Routes()
 
 
-def wants_enabled(request: ApiRequest) -> bool:
-    """Return the value of `?enable=`. Raise `HttpError` 400 if it is missing or invalid."""
-    if "enable" not in request.query:
-        raise HttpError(400, "Missing value for enable")
-    given = request.query.get("enable")
-    if given not in BOOLEANS:
-        raise HttpError(400, f"Invalid value for enable: {quote(given)}")
-    return BOOLEANS[given]
+_SERVICE = argument("service", "The id of the service.", "Missing service ID")
+_REASON = Parameter("reason", "The reason, shown with the check.")
+_UNKNOWN = Refusal(404, 'No service registered with ID "…"')
 
 
-@routes.put(
-    "/v1/agent/maintenance",
-    Operation(
-        summary="Switch maintenance mode of this node on or off",
-        parameters=(ENABLE, REASON),
-    ),
-)
-async def node_maintenance(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
+@routes.put("/v1/agent/maintenance", ENABLE, _REASON)
+async def node_maintenance(request: ApiRequest) -> None:
+    """Switch maintenance mode of this node on or off."""
+    await _switch(request, service_id="")
+
+
+@routes.put("/v1/agent/service/maintenance/", _SERVICE, ENABLE, _REASON, _UNKNOWN)
+async def service_maintenance(request: ApiRequest) -> None:
+    """Switch maintenance mode of a service on or off."""
+    await _switch(request, _SERVICE.of(request))
+
+
+async def _switch(request: ApiRequest, service_id: str) -> None:
     local = request.agent.local
-    if wants_enabled(request):
-        await local.enter_maintenance(reason=request.query.get("reason"))
+    if ENABLE.of(request):
+        await local.enter_maintenance(service_id, _REASON.of(request))
     else:
-        await local.leave_maintenance()
+        await local.leave_maintenance(service_id)
     await local.flush()
-    return empty_response()

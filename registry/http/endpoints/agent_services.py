@@ -21,32 +21,26 @@ from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
-from registry.config.definition_rules import DefinitionRefused, service_warnings, validate_service
+from registry.config.definition_rules import service_warnings, validate_service
 from registry.config.definitions import ServiceDefinition
 from registry.errors import ConfigError
-from registry.http.api import (
-    ApiRequest,
-    ApiResponse,
-    HttpError,
-    Routes,
-    empty_response,
-    json_response,
-)
-from registry.http.endpoints.agent_maintenance import wants_enabled
-from registry.http.filter import compile_filter, prepare_parser
+from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import (
     JSON_MEDIA,
     TEXT,
     TEXT_MEDIA,
     Answer,
-    Operation,
     Parameter,
     Refusal,
+    argument,
+    one_of,
 )
-from registry.http.options import BLOCKING, ENABLE, FILTER, REASON, argument, json_body, shows
-from registry.http.params import decode_json, refuse_namespace, wait_of
+from registry.http.params import BLOCKING, FILTER, WAIT
+from registry.http.reads import apply_filter, filter_of
 from registry.http.shapes.catalog_views import (
     AddressView,
+    CheckView,
     NodeServiceView,
     PortView,
     WeightsView,
@@ -55,6 +49,7 @@ from registry.http.shapes.catalog_views import (
 from registry.http.shapes.definition_schemas import service_schema
 from registry.http.shapes.mesh_settings import proxy_view
 from registry.http.shapes.views import View
+from registry.http.targets import blocking_ms
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.watch_views import NO_DEFINITION
 
@@ -66,10 +61,18 @@ routes = Routes()
 Definition = TypeVar("Definition")
 
 _SERVICE = argument("service", "The id of the service.")
-NO_SCRIPTS = Refusal(500, "Scripts are disabled on this agent…")
-_FORMAT = (
-    Parameter("format", "`text` for only the status.", {"type": "string", "enum": ["text"]}),
+_HASH = Parameter("hash", "Wait while the service's content has this hash.")
+_FORMAT = Parameter("format", "`text` for only the status.", one_of("text"))
+_REPLACE = Parameter(
+    "replace-existing-checks",
+    "Remove the service's checks that are not in the body.",
+    one_of("", "true", "false"),
 )
+
+NO_SCRIPTS = Refusal(500, "Scripts are disabled on this agent…")
+_UNKNOWN = Refusal(404, "unknown service ID: …")
+_NO_ID = Refusal(500, "Bad request: Missing serviceID")
+_NO_NAME = Refusal(500, "Bad request: Missing service Name")
 
 MAINTENANCE = "maintenance"
 
@@ -106,7 +109,7 @@ class ServiceHealthView(View, frozen=True):
 
     aggregated_status: str
     service: AgentServiceView | None
-    checks: list[dict[str, Any]] | None
+    checks: list[CheckView] | None
 
 
 def _health_answers(shape: Any) -> tuple[Answer, ...]:
@@ -158,50 +161,35 @@ def content_hash(view: AgentServiceView) -> str:
 # Reading
 
 
-@routes.get(
-    "/v1/agent/services",
-    Operation(
-        summary="Return the services of this agent by id",
-        parameters=(FILTER,),
-        answers=shows(dict[str, AgentServiceView]),
-    ),
-)
-async def services(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
+@routes.get("/v1/agent/services", FILTER)
+async def services(request: ApiRequest) -> dict[str, AgentServiceView]:
+    """Return the services of this agent by id."""
     found = request.agent.local.services
-    views = {service_id: agent_service_view(found[service_id]) for service_id in sorted(found)}
-    if expression := request.query.get("filter"):
-        await prepare_parser()
-        fits = compile_filter(expression, NodeServiceView)
-        views = {key: view for key, view in views.items() if fits(msgspec.to_builtins(view))}
-    return json_response(views)
+    views = [agent_service_view(found[service_id]) for service_id in sorted(found)]
+    fits = await filter_of(request, NodeServiceView)
+    return {view.id: view for view in apply_filter(fits, views)}
 
 
 @routes.get(
     "/v1/agent/service/",
-    Operation(
-        summary="Return a service of this agent",
-        path=(_SERVICE,),
-        parameters=(
-            Parameter("hash", "Wait while the service's content has this hash."),
-            *BLOCKING,
-        ),
-        answers=(Answer(AgentServiceView, headers=("X-Consul-ContentHash",)),),
-        refusals=(Refusal(404, "unknown service ID: …"),),
-    ),
+    _SERVICE,
+    _HASH,
+    *BLOCKING,
+    Answer(AgentServiceView, headers=("X-Consul-ContentHash",)),
+    _UNKNOWN,
 )
 async def service(request: ApiRequest) -> ApiResponse:
-    """Return one service. With `?hash=`, block while its content has that hash."""
-    refuse_namespace(request)
-    _, wait_ms = wait_of(request)
-    known_hash = request.query.get("hash")
-    deadline = time.monotonic() + wait_ms / 1000
+    """Return a service of this agent."""
+    local, known_hash = request.agent.local, _HASH.of(request)
+    deadline = time.monotonic() + blocking_ms(request, WAIT.of(request)) / 1000
     while True:
-        with request.agent.local.waiting_for_service(request.argument) as waiter:
-            view = _view_of(request)
+        with local.waiting_for_service(request.argument) as waiter:
+            if (found := local.services.get(request.argument)) is None:
+                raise _UNKNOWN.error(request.argument)
+            view = agent_service_view(found)
             found_hash = content_hash(view)
             left = deadline - time.monotonic()
-            if not known_hash or found_hash != known_hash or left <= 0:
+            if found_hash != known_hash or left <= 0:
                 shown = msgspec.structs.replace(view, content_hash=found_hash)
                 response = json_response(shown)
                 response.headers.append(("X-Consul-Contenthash", found_hash))
@@ -213,64 +201,44 @@ async def service(request: ApiRequest) -> ApiResponse:
                 continue  # the next round returns the unchanged content
 
 
-def _view_of(request: ApiRequest) -> AgentServiceView:
-    found = request.agent.local.services.get(request.argument)
-    if found is None:
-        raise HttpError(404, f"unknown service ID: {request.argument}")
-    return agent_service_view(found)
-
-
 # Health
 
 
 @routes.get(
-    "/v1/agent/health/service/id/",
-    Operation(
-        summary="Return the health of a service of this agent; the status code shows it, too",
-        path=(_SERVICE,),
-        parameters=_FORMAT,
-        answers=_health_answers(ServiceHealthView),
-        refusals=(Refusal(500, "Bad request: Missing serviceID"),),
-    ),
+    "/v1/agent/health/service/id/", _SERVICE, _FORMAT, *_health_answers(ServiceHealthView), _NO_ID
 )
 async def health_by_id(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
+    """Return the health of a service of this agent; the status code shows it, too."""
     service_id = request.argument
     if not service_id:
-        raise HttpError(500, "Bad request: Missing serviceID")
+        raise _NO_ID.error()
     local = request.agent.local
     found = local.services.get(service_id)
     if found is None:
         reason = f"ServiceId {service_id} not found"
-        nothing = ServiceHealthView(CRITICAL, None, None)
-        body = reason if _wants_text(request) else nothing
-        return _with_reason(json_response(body, status=404), reason)
+        if _wants_text(request):  # Consul sends this text as JSON
+            return _with_reason(json_response(reason, status=404), reason)
+        return _health_response(request, reason, ServiceHealthView(CRITICAL, None, None))
     health = service_health(local, found)
     return _health_response(request, health.aggregated_status, health)
 
 
 @routes.get(
     "/v1/agent/health/service/name/",
-    Operation(
-        summary="Return the health of this agent's instances of a service, the worst as status",
-        path=(argument("name", "The name of the service."),),
-        parameters=_FORMAT,
-        answers=_health_answers(list[ServiceHealthView]),
-        refusals=(Refusal(500, "Bad request: Missing service Name"),),
-    ),
+    argument("name", "The name of the service."),
+    _FORMAT,
+    *_health_answers(list[ServiceHealthView]),
+    _NO_NAME,
 )
 async def health_by_name(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
+    """Return the health of this agent's instances of a service, the worst as status."""
     name = request.argument
     if not name:
-        raise HttpError(500, "Bad request: Missing service Name")
+        raise _NO_NAME.error()
     local = request.agent.local
     found = [each for each in local.services.values() if each.definition.name == name]
     if not found:
-        reason = f"ServiceName {name} Not Found"
-        if _wants_text(request):
-            return _with_reason(_word(reason, 404), reason)
-        return _with_reason(json_response([], status=404), reason)
+        return _health_response(request, f"ServiceName {name} Not Found", [])
     healths = [service_health(local, each) for each in sorted(found, key=lambda s: s.definition.id)]
     return _health_response(request, worst(each.aggregated_status for each in healths), healths)
 
@@ -289,38 +257,34 @@ def worst(statuses: Iterable[str]) -> str:
     return max(statuses, key=_SEVERITY.index, default=PASSING)
 
 
-def _health_check(check: LocalCheck, node: str) -> dict[str, Any]:
-    return {
-        "Node": node,
-        "CheckID": check.check_id,
-        "Name": check.name,
-        "Status": check.status,
-        "Notes": check.definition.notes,
-        "Output": check.output,
-        "ServiceID": check.service_id,
-        "ServiceName": check.service_name,
-        "ServiceTags": check.service_tags or None,
-        "Type": "",
-        "Definition": NO_DEFINITION,
-        "CreateIndex": 0,
-        "ModifyIndex": 0,
-    }
+def agent_check_view(check: LocalCheck, node: str) -> CheckView:
+    return CheckView.of(
+        check,
+        node=node,
+        notes=check.definition.notes,
+        type=check.type_name,
+        definition={},
+        create_index=0,
+        modify_index=0,
+    )
+
+
+def _health_check(check: LocalCheck, node: str) -> CheckView:
+    shown, tags = agent_check_view(check, node), check.service_tags or None
+    return CheckView.of(shown, service_tags=tags, type="", definition=NO_DEFINITION)
 
 
 def _wants_text(request: ApiRequest) -> bool:
-    accepted = request.headers.get("accept", "")
-    return accepted.startswith("text/plain") or request.query.get("format") == "text"
+    return request.headers.get("accept", "").startswith(TEXT_MEDIA) or _FORMAT.of(request) == "text"
 
 
-def _health_response(request: ApiRequest, status: str, body: Any) -> ApiResponse:
-    code = _HEALTH_STATUS[status]
-    as_text = _wants_text(request)
-    response = _word(status, code) if as_text else json_response(body, status=code)
-    return _with_reason(response, status)
-
-
-def _word(text: str, status: int) -> ApiResponse:
-    return ApiResponse(status, text.encode("utf-8", "surrogateescape"), TEXT_MEDIA)
+def _health_response(request: ApiRequest, reason: str, body: Any) -> ApiResponse:
+    """Return `body`, or only the `reason` as text: a status, or what was not found."""
+    code = _HEALTH_STATUS.get(reason, 404)
+    if not _wants_text(request):
+        return _with_reason(json_response(body, status=code), reason)
+    text = reason.encode("utf-8", "surrogateescape")
+    return _with_reason(ApiResponse(code, text, TEXT_MEDIA), reason)
 
 
 def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
@@ -334,34 +298,18 @@ def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
 
 @routes.put(
     "/v1/agent/service/register",
-    Operation(
-        summary="Register a service with this agent",
-        parameters=(
-            Parameter(
-                "replace-existing-checks",
-                "Remove the service's checks that are not in the body.",
-                {"type": "string", "enum": ["", "true", "false"]},
-            ),
-        ),
-        body=json_body(service_schema()),
-        refusals=(
-            NO_SCRIPTS,
-            Refusal(500, "ServiceTaggedAddresses['…'] …"),
-        ),
-    ),
+    _REPLACE,
+    json_body(service_schema()),
+    NO_SCRIPTS,
+    Refusal(500, "ServiceTaggedAddresses['…'] …"),
 )
-async def register(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
+async def register(request: ApiRequest) -> None:
+    """Register a service with this agent."""
     definition = await _read_definition(request)
-    replace = request.query.get("replace-existing-checks")
+    replace = _REPLACE.is_in(request) and _REPLACE.of(request) in ("", "true")
     local = request.agent.local
-    await local.add_service(
-        definition,
-        client=_remote_client(request),
-        replace_checks="replace-existing-checks" in request.query and replace in ("", "true"),
-    )
+    await local.add_service(definition, client=_remote_client(request), replace_checks=replace)
     await local.flush()
-    return empty_response()
 
 
 def _remote_client(request: ApiRequest) -> str:
@@ -386,64 +334,19 @@ async def _read_definition(request: ApiRequest) -> ServiceDefinition:
 async def read_definition(
     request: ApiRequest, read: Callable[..., Definition], validate: Callable[[Definition], None]
 ) -> Definition:
-    """Return the validated definition from the body. Raise `HttpError` with Consul's text."""
-    mapping = await definition_body(request)
+    """Return the valid definition in the body. Raise `HttpError` or `DefinitionRefused`."""
+    mapping = await read_json(request)
     try:
         definition = read(mapping, source="http", check_types=request.agent.plugins.check_types())
     except ConfigError as problem:
-        raise HttpError(400, f"Request decode failed: {problem.reason}") from None
-    try:
-        validate(definition)
-    except DefinitionRefused as problem:
-        raise HttpError(problem.status, problem.reason) from None
+        raise UNDECODABLE.error(problem.reason) from None
+    validate(definition)
     return definition
 
 
-async def definition_body(request: ApiRequest) -> Any:
-    """Decode a definition; null means an empty one. Raise `HttpError` 400 if it is missing."""
-    body = await request.body()
-    value = decode_json(request, body)
-    if value is None and not body.strip():
-        raise HttpError(400, "Request decode failed: EOF")
-    return {} if value is None else value
-
-
-@routes.put(
-    "/v1/agent/service/deregister/",
-    Operation(
-        summary="Deregister a service and its checks; succeeds if it does not exist",
-        path=(_SERVICE,),
-        refusals=(Refusal(500, "ServiceID missing"),),
-    ),
-)
-async def deregister(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
+@routes.put("/v1/agent/service/deregister/", _SERVICE, Refusal(500, "ServiceID missing"))
+async def deregister(request: ApiRequest) -> None:
+    """Deregister a service and its checks; succeeds if it does not exist."""
     local = request.agent.local
     await local.remove_service(request.argument)
     await local.flush()
-    return empty_response()
-
-
-@routes.put(
-    "/v1/agent/service/maintenance/",
-    Operation(
-        summary="Switch maintenance mode of a service on or off",
-        path=(_SERVICE,),
-        parameters=(ENABLE, REASON),
-        refusals=(
-            Refusal(400, "Missing service ID"),
-            Refusal(404, 'No service registered with ID "…"'),
-        ),
-    ),
-)
-async def maintenance(request: ApiRequest) -> ApiResponse:
-    refuse_namespace(request)
-    local, service_id = request.agent.local, request.argument
-    if not service_id:
-        raise HttpError(400, "Missing service ID")
-    if wants_enabled(request):
-        await local.enter_maintenance(service_id, request.query.get("reason"))
-    else:
-        await local.leave_maintenance(service_id)
-    await local.flush()
-    return empty_response()

@@ -5,22 +5,22 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, TypedDict
 
-from registry.http.api import (
-    ApiRequest,
-    ApiResponse,
-    HttpError,
-    Routes,
-    index_headers,
-    json_response,
+from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
+from registry.http.bodies import json_body, read_json
+from registry.http.errors import accepted
+from registry.http.operations import (
+    INDEX_HEADERS,
+    Answer,
+    Refusal,
+    argument,
+    one_of,
+    rejections,
+    valid_text,
 )
-from registry.http.errors import check
-from registry.http.operations import Operation, Refusal
-from registry.http.options import CAS, DATACENTER, READ, argument, json_body, reads, shows
-from registry.http.params import datacenter, decode_json, parse_uint, read_response
-from registry.http.reads import ask, valid_text
+from registry.http.params import CAS, KNOWN_DATACENTER, READ
+from registry.http.reads import answer, ask, read_response
 from registry.http.shapes.body_readers import BodyError
 from registry.http.shapes.config_bodies import (
     EntryShape,
@@ -28,6 +28,7 @@ from registry.http.shapes.config_bodies import (
     read_entry,
     shown_settings,
 )
+from registry.http.targets import write
 from registry.state.mesh.entries import (
     ConfigEntry,
     DeleteConfigEntry,
@@ -37,11 +38,8 @@ from registry.state.mesh.entries import (
     stored_name,
 )
 from registry.state.mesh.settings import ENTRY_KINDS
-from registry.values.quote import quote
 
 routes = Routes()
-
-_BAD_BODY = "Bad request: Request decoding failed"
 
 
 def entry_view(entry: ConfigEntry) -> dict[str, Any]:
@@ -63,9 +61,12 @@ class EntryObject(TypedDict):
     ModifyIndex: int
 
 
-_KIND = argument("kind", "The kind of entry.", schema={"type": "string", "enum": list(ENTRY_KINDS)})
+_KIND = argument("kind", "The kind of entry.", schema=one_of(*ENTRY_KINDS))
 _NAME = argument("name", "The name of the entry.")
-_UNKNOWN_KIND = "invalid config entry kind: …"
+_UNKNOWN_KIND = Refusal(400, "invalid config entry kind: …")
+_UNREADABLE_KIND = Refusal(500, _UNKNOWN_KIND.text)
+_NOT_FOUND = Refusal(404, 'Config entry not found for "…" / "…"')
+_BAD_BODY = Refusal(400, "Bad request: Request decoding failed: …")
 
 
 #: Errors of entries that contradict each other.
@@ -100,122 +101,68 @@ _VALIDATION_ERRORS = (
 
 @routes.put(
     "/v1/config",
-    Operation(
-        summary="Write a configuration entry",
-        parameters=(DATACENTER, CAS),
-        body=json_body(entry_schema()),
-        answers=shows(bool, "Whether it was written"),
-        refusals=(
-            Refusal(400, f"{_BAD_BODY}: …"),
-            *(Refusal(500, text) for text in _VALIDATION_ERRORS),
-        ),
-    ),
+    KNOWN_DATACENTER,
+    CAS,
+    json_body(entry_schema()),
+    Answer(bool, "Whether it was written"),
+    _BAD_BODY,
+    *rejections(*_VALIDATION_ERRORS),
 )
-async def put(request: ApiRequest) -> ApiResponse:
-    entry = _read(request, await request.body())
-    cas_index = _cas_index(request)
-    _use_datacenter(request)
-    command = check(new_entry(entry.kind, entry.name, entry.settings, cas_index))
-    return json_response(check(await request.agent.write(command)))
+async def put(request: ApiRequest) -> bool:
+    """Write a configuration entry."""
+    entry = _read(await read_json(request, _BAD_BODY))
+    cas_index = CAS.of(request) if CAS.text_of(request) else None
+    command = accepted(new_entry(entry.kind, entry.name, entry.settings, cas_index))
+    return bool(await write(request, command))
 
 
-def _use_datacenter(request: ApiRequest) -> None:
-    """Switch to the requested datacenter if it exists, otherwise stay in the local one.
-
-    Consul forwards these writes to the primary datacenter, so a write with an unknown datacenter
-    succeeds there.
-    """
-    with suppress(HttpError):
-        datacenter(request)
-
-
-def _cas_index(request: ApiRequest) -> int | None:
-    if not (given := request.query.get("cas")):
-        return None
-    try:
-        return parse_uint(given)
-    except ValueError as problem:
-        raise HttpError(500, str(problem)) from None
-
-
-def _read(request: ApiRequest, body: bytes) -> EntryShape:
-    try:
-        value = decode_json(request, body)
-    except HttpError as problem:
-        raise HttpError(400, f"{_BAD_BODY}: {problem.text.partition(': ')[2]}") from None
-    if value is None and body.strip():
-        value = {}
+def _read(value: Any) -> EntryShape:
     if not isinstance(value, dict):
-        reason = "EOF" if not body.strip() else "json: cannot unmarshal body into an entry"
-        raise HttpError(400, f"{_BAD_BODY}: {reason}")
+        raise _BAD_BODY.error("json: cannot unmarshal body into an entry")
     try:
         return read_entry(value)
     except BodyError as problem:
-        raise HttpError(400, f"{_BAD_BODY}: {problem}") from None
-
-
-def _require_kind(kind: str, status: int) -> None:
-    if kind not in ENTRY_KINDS:
-        raise HttpError(status, f"invalid config entry kind: {kind}")
+        raise _BAD_BODY.error(problem) from None
 
 
 @routes.get(
+    "/v1/config/", _KIND, *READ, Answer(list[EntryObject], headers=INDEX_HEADERS), _UNREADABLE_KIND
+)
+@routes.get(
     "/v1/config/",
-    Operation(
-        summary="List the entries of a kind",
-        path=(_KIND,),
-        parameters=READ,
-        answers=reads(list[EntryObject]),
-        refusals=(Refusal(500, _UNKNOWN_KIND),),
-    ),
-    Operation(
-        summary="Show an entry",
-        path=(_KIND, "/", _NAME),
-        parameters=READ,
-        answers=reads(EntryObject),
-        refusals=(
-            Refusal(500, _UNKNOWN_KIND),
-            Refusal(404, 'Config entry not found for "…" / "…"'),
-        ),
-    ),
+    _KIND,
+    "/",
+    _NAME,
+    *READ,
+    Answer(EntryObject, headers=INDEX_HEADERS),
+    _UNREADABLE_KIND,
+    _NOT_FOUND,
+    summary="Show an entry",
 )
 async def get(request: ApiRequest) -> ApiResponse:
-    """Return one entry by kind and name, or list the entries of a kind."""
+    """List the entries of a kind."""
     kind, slash, name = valid_text(request.argument).partition("/")
-    if kind or slash:
-        _require_kind(kind, 500)
+    if (kind or slash) and kind not in ENTRY_KINDS:
+        raise _UNREADABLE_KIND.error(kind)
     if not slash:
-        return await _list(request, kind)
+        return await answer(request, ListConfigEntries(kind=kind), entry_view)
     query = GetConfigEntry(kind=kind, name=name)
     meta = await ask(request, query)
     if meta.value is None:
-        reason = f"Config entry not found for {quote(kind)} / {quote(name)}"
-        raise HttpError(404, reason, tuple(index_headers(meta)))
+        raise _NOT_FOUND.error(kind, name, headers=index_headers(meta))
     return read_response(request, query, meta, entry_view(meta.value))
 
 
-async def _list(request: ApiRequest, kind: str) -> ApiResponse:
-    query = ListConfigEntries(kind=kind)
-    meta = await ask(request, query)
-    return read_response(request, query, meta, [entry_view(entry) for entry in meta.value])
-
-
 @routes.delete(
-    "/v1/config/",
-    Operation(
-        summary="Delete an entry",
-        path=(_KIND, "/", _NAME),
-        parameters=(DATACENTER,),
-        answers=shows(dict[str, str]),
-        refusals=(Refusal(400, _UNKNOWN_KIND), *(Refusal(500, text) for text in _CONFLICTS)),
-    ),
+    "/v1/config/", _KIND, "/", _NAME, KNOWN_DATACENTER, _UNKNOWN_KIND, *rejections(*_CONFLICTS)
 )
-async def delete(request: ApiRequest) -> ApiResponse:
+async def delete(request: ApiRequest) -> dict[str, str]:
+    """Delete an entry."""
     kind, slash, name = valid_text(request.argument).partition("/")
     if not slash:
         raise HttpError(404, "Must provide both a kind and name to delete")
-    _require_kind(kind, 400)
-    _use_datacenter(request)
+    if kind not in ENTRY_KINDS:
+        raise _UNKNOWN_KIND.error(kind)
     command = DeleteConfigEntry(kind=kind, name=stored_name(kind, name), must_fit=True)
-    check(await request.agent.write(command))
-    return json_response({})
+    await write(request, command)
+    return {}

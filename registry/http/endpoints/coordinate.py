@@ -7,20 +7,11 @@ from typing import TypedDict
 
 import msgspec
 
-from registry.http.api import (
-    ApiRequest,
-    ApiResponse,
-    HttpError,
-    Routes,
-    empty_response,
-    index_headers,
-    json_response,
-)
-from registry.http.errors import check
-from registry.http.operations import Operation, Parameter, Refusal
-from registry.http.options import DATACENTER, READ, argument, json_body, reads, shows
-from registry.http.params import read_response
-from registry.http.reads import ask, use_datacenter, valid_text
+from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes, index_headers
+from registry.http.bodies import json_body
+from registry.http.operations import Parameter, Refusal, argument
+from registry.http.params import DATACENTER, READ
+from registry.http.reads import ask, read_response
 from registry.http.shapes.body_readers import (
     fields,
     many,
@@ -31,6 +22,7 @@ from registry.http.shapes.body_readers import (
     text,
 )
 from registry.http.shapes.views import View
+from registry.http.targets import in_datacenter, validate_datacenter, write
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import (
     GetCoordinates,
@@ -42,6 +34,8 @@ from registry.values.coordinates import DIMENSIONS, Coordinate
 
 routes = Routes()
 
+_INCOMPATIBLE = Refusal(500, "incompatible coordinate")
+_NODE = argument("node", "The name of the node.")
 _SEGMENT = Parameter("segment", "Return only the coordinates of this network segment.")
 
 
@@ -85,13 +79,9 @@ def coordinate_view(found: NodeCoordinate) -> NodeCoordinateView:
 _COORDINATE_FIELDS = fields(vec=many(number), error=number, adjustment=number, height=number)
 
 
-def _coordinate(
-    vec: list[float] | None = None,
-    error: float = 0.0,
-    adjustment: float = 0.0,
-    height: float = 0.0,
-) -> Coordinate:
-    return Coordinate(vec=tuple(vec or ()), error=error, adjustment=adjustment, height=height)
+def _coordinate(vec: Iterable[float] = (), **given: float) -> Coordinate:
+    """Return the coordinate of a body, in which missing numbers are 0."""
+    return Coordinate(tuple(vec), **{"error": 0.0, "height": 0.0, **given})
 
 
 _FIELDS = fields(
@@ -103,54 +93,33 @@ _FIELDS = fields(
 )
 
 
-@routes.put(
-    "/v1/coordinate/update",
-    Operation(
-        summary="Set the coordinate of a node",
-        parameters=(DATACENTER,),
-        body=json_body(object_schema(_FIELDS)),
-        refusals=(Refusal(500, "incompatible coordinate"),),
-    ),
-)
-async def update(request: ApiRequest) -> ApiResponse:
+@routes.put("/v1/coordinate/update", DATACENTER, json_body(object_schema(_FIELDS)), _INCOMPATIBLE)
+async def update(request: ApiRequest) -> None:
+    """Set the coordinate of a node."""
     given = await read_body(request, _FIELDS, "CoordinateUpdateRequest")
-    use_datacenter(request, request.query.get("dc") or given.get("datacenter", ""))
+    request = in_datacenter(request, DATACENTER.of(request) or given.get("datacenter", ""))
+    validate_datacenter(request)
     coord = given.get("coord", Coordinate(vec=()))
     if len(coord.vec) != DIMENSIONS:
-        raise HttpError(500, "incompatible coordinate")
+        raise _INCOMPATIBLE.error()
     known = NodeCoordinate(
         node=given.get("node", ""), segment=given.get("segment", ""), coord=coord
     )
-    check(await request.agent.write(UpdateCoordinates(updates=(known,))))
-    return empty_response()
+    await write(request, UpdateCoordinates(updates=(known,)))
 
 
-@routes.get(
-    "/v1/coordinate/nodes",
-    Operation(
-        summary="List the coordinates of all nodes",
-        parameters=(*READ, _SEGMENT),
-        answers=reads(list[NodeCoordinateView]),
-    ),
-)
-async def nodes(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/coordinate/nodes", *READ, _SEGMENT)
+async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
+    """List the coordinates of all nodes."""
     query = ListCoordinates()
     meta = await ask(request, query)
     return read_response(request, query, meta, _shown(request, meta.value))
 
 
-@routes.get(
-    "/v1/coordinate/node/",
-    Operation(
-        summary="Show the coordinates of a node",
-        path=(argument("node", "The name of the node."),),
-        parameters=(*READ, _SEGMENT),
-        answers=reads(list[NodeCoordinateView]),
-        refusals=(Refusal(404),),
-    ),
-)
-async def node(request: ApiRequest) -> ApiResponse:
-    query = GetCoordinates(node=valid_text(request.argument))
+@routes.get("/v1/coordinate/node/", _NODE, *READ, _SEGMENT, Refusal(404))
+async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
+    """Show the coordinates of a node."""
+    query = GetCoordinates(node=_NODE.of(request))
     meta = await ask(request, query)
     # Show the name as the client spelled it: the lookup is case-insensitive.
     found = [msgspec.structs.replace(each, node=query.node) for each in meta.value]
@@ -161,34 +130,25 @@ async def node(request: ApiRequest) -> ApiResponse:
 
 
 def _shown(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordinateView]:
-    if "segment" in request.query:
-        found = [each for each in found if each.segment == request.query.get("segment")]
+    if _SEGMENT.is_in(request):
+        found = [each for each in found if each.segment == _SEGMENT.of(request)]
     return [coordinate_view(each) for each in found]
 
 
-@routes.get(
-    "/v1/coordinate/datacenters",
-    Operation(
-        summary="List the coordinates of the servers of each datacenter",
-        answers=shows(list[AreaObject]),
-    ),
-)
-async def datacenters(request: ApiRequest) -> ApiResponse:
-    """List the coordinates of each datacenter's servers. The default is the origin.
-
-    `?dc=` is ignored.
-    """
+@routes.get("/v1/coordinate/datacenters")
+async def datacenters(request: ApiRequest) -> list[AreaObject]:
+    """List the coordinates of the servers of each datacenter."""
     agent = request.agent
     if there := await agent.datacenters.known():
-        return json_response([_area(each.name, each.servers) for each in there])
+        return [_area(each.name, each.servers) for each in there]
     known = await agent.read(ListCoordinates(), ReadOptions())
     placed = {each.node: each for each in known.value if not each.segment}
-    servers = [
+    servers = [  # a server without a coordinate is at the origin
         placed.get(member.name, NodeCoordinate(node=member.name, coord=Coordinate()))
         for member in agent.membership.members()
         if member.tags.get("role") == "consul"
     ]
-    return json_response([_area(agent.datacenter, servers)])
+    return [_area(agent.datacenter, servers)]
 
 
 def _area(name: str, servers: Iterable[NodeCoordinate]) -> AreaObject:

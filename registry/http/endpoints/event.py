@@ -3,46 +3,53 @@
 from __future__ import annotations
 
 import time
-from typing import Any, TypedDict
+
+import msgspec
 
 from registry.agent.gossip.events import AgentEvent
 from registry.errors import TooLarge
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
-from registry.http.operations import BYTES, BYTES_MEDIA, Answer, Body, Operation, Parameter, Refusal
-from registry.http.options import BLOCKING, DATACENTER, argument, shows
-from registry.http.params import datacenter, wait_of
-from registry.http.reads import valid_text
+from registry.http.bodies import BODY_TOO_LARGE
+from registry.http.operations import (
+    BYTES,
+    BYTES_MEDIA,
+    Answer,
+    Body,
+    Parameter,
+    argument,
+    rejections,
+)
+from registry.http.params import BLOCKING, DATACENTER
+from registry.http.shapes.views import View
 from registry.watch_views import event_index
 
 routes = Routes()
 
 
-class EventObject(TypedDict):
-    ID: str
-    Name: str
-    Payload: str | None
-    NodeFilter: str
-    ServiceFilter: str
-    TagFilter: str
-    Version: int
-    LTime: int
+class EventObject(View, frozen=True):
+    id: str
+    name: str
+    payload: str | None
+    node_filter: str
+    service_filter: str
+    tag_filter: str
+    version: int
+    l_time: int
 
 
-_FILTERS = (
-    Parameter("node", "Only for nodes whose name matches this regular expression."),
-    Parameter("service", "Only for nodes with a service whose name matches."),
-    Parameter("tag", "Only for nodes where that service has a matching tag; needs `service`."),
-)
-_UNSENDABLE = tuple(
-    Refusal(500, text)
-    for text in (
-        "… user event exceeds configured limit of … bytes before encoding…",
-        "… encoded user event exceeds configured limit of … bytes after encoding…",
-        "Cannot provide tag filter without service filter",
-        "Invalid node filter: …",
-        "Invalid service filter: …",
-        "Invalid tag filter: …",
-    )
+_EVENT = argument("name", "The name of the event.", "Missing name")
+_NAME = Parameter("name", "Return only events with this name.")
+_NODE = Parameter("node", "Only for nodes whose name matches this regular expression.")
+_SERVICE = Parameter("service", "Only for nodes with a service whose name matches.")
+_TAG = Parameter("tag", "Only for nodes where that service has a matching tag; needs `service`.")
+_PAYLOAD = Body(BYTES, "The payload.", BYTES_MEDIA, required=False, refusals=(BODY_TOO_LARGE,))
+_UNSENDABLE = rejections(
+    "… user event exceeds configured limit of … bytes before encoding…",
+    "… encoded user event exceeds configured limit of … bytes after encoding…",
+    "Cannot provide tag filter without service filter",
+    "Invalid node filter: …",
+    "Invalid service filter: …",
+    "Invalid tag filter: …",
 )
 
 #: Error text for an event that gossip rejects. Consul lists errors per segment, even with only one.
@@ -52,66 +59,38 @@ _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n
 _BODY_BYTES_MAX = 1 << 20
 
 
-@routes.put(
-    "/v1/event/fire/",
-    Operation(
-        summary="Fire an event",
-        path=(argument("name", "The name of the event.", "Missing name"),),
-        parameters=(DATACENTER, *_FILTERS),
-        body=Body(
-            BYTES,
-            "The payload.",
-            BYTES_MEDIA,
-            required=False,
-            refusals=(Refusal(413, "Request body(… bytes) too large…"),),
-        ),
-        answers=shows(EventObject),
-        refusals=_UNSENDABLE,
-    ),
-)
-async def fire(request: ApiRequest) -> ApiResponse:
-    if not request.argument:
-        raise HttpError(400, "Missing name")
-    datacenter(request)
+@routes.put("/v1/event/fire/", _EVENT, DATACENTER, _NODE, _SERVICE, _TAG, _PAYLOAD, *_UNSENDABLE)
+async def fire(request: ApiRequest) -> EventObject:
+    """Fire an event."""
     event = AgentEvent(
         id="",
-        name=valid_text(request.argument),
-        node_filter=request.query.get("node"),
-        service_filter=request.query.get("service"),
-        tag_filter=request.query.get("tag"),
+        name=_EVENT.of(request),
+        node_filter=_NODE.of(request),
+        service_filter=_SERVICE.of(request),
+        tag_filter=_TAG.of(request),
         payload=await request.body(_BODY_BYTES_MAX),
     )
     try:
         fired = await request.agent.events.fire(event)
     except TooLarge as problem:
         raise HttpError(500, _UNSENT.format(problem)) from problem
-    return json_response(fired.to_api())
+    return msgspec.convert(fired.to_api(), EventObject)
 
 
 @routes.get(
-    "/v1/event/list",
-    Operation(
-        summary="List the latest events that this agent has received",
-        parameters=(*BLOCKING, Parameter("name", "Return only events with this name.")),
-        answers=(Answer(list[EventObject], headers=("X-Consul-Index",)),),
-    ),
+    "/v1/event/list", *BLOCKING, _NAME, Answer(list[EventObject], headers=("X-Consul-Index",))
 )
 async def list_events(request: ApiRequest) -> ApiResponse:
-    """List events. Block while the index *equals* the given one: event indexes have no order."""
-    min_index, wait_ms = wait_of(request)
-    name, events = request.query.get("name"), request.agent.events
-    deadline = time.monotonic() + wait_ms / 1000
+    """List the latest events that this agent has received."""
+    name, events = _NAME.of(request), request.agent.events
+    deadline = time.monotonic() + request.options.wait_ms / 1000
     while True:
         found = events.list(name)
-        index = event_index(found[-1].id) if found else 0
+        index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
-        if not min_index or (index or 1) != min_index or left <= 0:
-            return _listing(found, index)
+        # Block while the index *equals* the given one: event indexes have no order.
+        if index != request.options.min_index or left <= 0:
+            response = json_response([event.to_api() for event in found])
+            response.headers.append(("X-Consul-Index", str(index)))
+            return response
         await events.wait(left)
-
-
-def _listing(found: list[AgentEvent], index: int) -> ApiResponse:
-    body: list[dict[str, Any]] = [event.to_api() for event in found]
-    response = json_response(body)
-    response.headers.append(("X-Consul-Index", str(index or 1)))
-    return response

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
-from registry.goflags import BOOLEANS
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
+from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
-from registry.http.operations import Operation
-from registry.http.options import FILTER, NEAR, NODE_META, PASSING, READ, TAG, argument, reads
-from registry.http.reads import answer, near, node_meta, required_argument, tags
+from registry.http.operations import Parsed, Refusal, argument, one_of
+from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG, parse_bool
+from registry.http.reads import answer, near, node_meta, tags
 from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.mesh.entries import IngressHealth
 
 routes = Routes()
 
+PASSING = Parsed(
+    "passing",
+    "Return only instances whose checks all pass.",
+    one_of("", "true", "false"),
+    parse=lambda text: parse_bool(text or "true"),
+    parses_empty=True,
+    invalid=Refusal(400, "Invalid value for ?passing"),
+)
 STATE = argument(
     "state",
     "`any`, `passing`, `warning` or `critical`; any other finds nothing.",
@@ -21,118 +28,65 @@ STATE = argument(
 )
 
 
-@routes.get(
-    "/v1/health/node/",
-    Operation(
-        summary="List the checks of a node and of its services",
-        path=(NODE_NAME,),
-        parameters=(*READ, FILTER),
-        answers=reads(list[CheckView]),
-    ),
-)
-async def node(request: ApiRequest) -> ApiResponse:
-    query = NodeChecks(node=required_argument(request, "Missing node name"))
+@routes.get("/v1/health/node/", NODE_NAME, *READ, FILTER)
+async def node(request: ApiRequest) -> ReadResponse[list[CheckView]]:
+    """List the checks of a node and of its services."""
+    query = NodeChecks(node=NODE_NAME.of(request))
     return await answer(request, query, check_view, CheckView)
 
 
-@routes.get(
-    "/v1/health/checks/",
-    Operation(
-        summary="List the checks of a service",
-        path=(SERVICE,),
-        parameters=(*READ, NEAR, NODE_META, FILTER),
-        answers=reads(list[CheckView]),
-    ),
-)
-async def checks(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/health/checks/", SERVICE, *READ, NEAR, NODE_META, FILTER)
+async def checks(request: ApiRequest) -> ReadResponse[list[CheckView]]:
+    """List the checks of a service."""
     query = ServiceChecks(
-        name=required_argument(request, "Missing service name"),
+        name=SERVICE.of(request),
         node_meta=node_meta(request),
         near=near(request),
     )
     return await answer(request, query, check_view, CheckView)
 
 
-@routes.get(
-    "/v1/health/state/",
-    Operation(
-        summary="List the checks in a state",
-        path=(STATE,),
-        parameters=(*READ, NEAR, NODE_META, FILTER),
-        answers=reads(list[CheckView]),
-    ),
-)
-async def state(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/health/state/", STATE, *READ, NEAR, NODE_META, FILTER)
+async def state(request: ApiRequest) -> ReadResponse[list[CheckView]]:
+    """List the checks in a state."""
     query = ChecksInState(
-        state=required_argument(request, "Missing check state"),
+        state=STATE.of(request),
         node_meta=node_meta(request),
         near=near(request),
     )
     return await answer(request, query, check_view, CheckView)
 
 
-@routes.get(
-    "/v1/health/service/",
-    Operation(
-        summary="List the instances of a service with their health",
-        path=(SERVICE,),
-        parameters=(*READ, TAG, NEAR, NODE_META, PASSING, FILTER),
-        answers=reads(list[InstanceView]),
-    ),
-)
-async def service(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/health/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, FILTER)
+async def service(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
+    """List the instances of a service with their health."""
     return await _instances(request, connect=False)
 
 
-@routes.get(
-    "/v1/health/connect/",
-    Operation(
-        summary="List the instances of a service that speak the mesh's protocol with their health",
-        path=(SERVICE,),
-        parameters=(*READ, TAG, NEAR, NODE_META, PASSING, FILTER),
-        answers=reads(list[InstanceView]),
-    ),
-)
-async def connect(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/health/connect/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, PASSING, FILTER)
+async def connect(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
+    """List the instances of a service that speak the mesh's protocol with their health."""
     return await _instances(request, connect=True)
 
 
-@routes.get(
-    "/v1/health/ingress/",
-    Operation(
-        summary="List the ingress gateways in front of a service with their health",
-        path=(SERVICE,),
-        parameters=(*READ, NODE_META, PASSING, FILTER),
-        answers=reads(list[InstanceView]),
-    ),
-)
-async def ingress(request: ApiRequest) -> ApiResponse:
-    """List the instances of the ingress gateways in front of a service."""
+@routes.get("/v1/health/ingress/", SERVICE, *READ, CACHED, NODE_META, PASSING, FILTER)
+async def ingress(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
+    """List the ingress gateways in front of a service with their health."""
     query = IngressHealth(
-        service=required_argument(request, "Missing service name"),
-        passing_only=_passing(request),
+        service=SERVICE.of(request),
+        passing_only=bool(PASSING.of(request)),
         node_meta=node_meta(request),
     )
     return await answer(request, query, instance_view, InstanceView)
 
 
-async def _instances(request: ApiRequest, *, connect: bool) -> ApiResponse:
+async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list[InstanceView]]:
     query = ServiceHealth(
-        name=required_argument(request, "Missing service name"),
+        name=SERVICE.of(request),
         tags=tags(request),
-        passing_only=_passing(request),
+        passing_only=bool(PASSING.of(request)),
         connect=connect,
         node_meta=node_meta(request),
         near=near(request),
     )
     return await answer(request, query, instance_view, InstanceView)
-
-
-def _passing(request: ApiRequest) -> bool:
-    """Return the value of `?passing`, which is true if it has none."""
-    if "passing" not in request.query:
-        return False
-    given = request.query.get("passing")
-    if given and given not in BOOLEANS:
-        raise HttpError(400, "Invalid value for ?passing")
-    return BOOLEANS.get(given, True)

@@ -14,13 +14,11 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from registry.http import errors, params
 from registry.http.api import (
     JSON_TYPE,
     TEXT_TYPE,
     ApiRequest,
     ApiResponse,
-    HttpError,
     Routes,
     empty_response,
     encode_json,
@@ -31,28 +29,20 @@ from registry.http.long_answers import list_response
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
-    PRESENT,
+    INDEX_HEADERS,
     TEXT,
     TEXT_MEDIA,
-    UINT64,
     Answer,
     Body,
-    Operation,
     Parameter,
+    QueryFlag,
     Refusal,
-)
-from registry.http.options import (
-    BLOCKING,
-    CAS,
-    CONSISTENCY,
-    DATACENTER,
-    INDEX_HEADERS,
-    READ,
     argument,
-    shows,
+    rejections,
 )
-from registry.http.origin import REASON, with_origin
-from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.http.params import CAS, READ, REASON, uint_parameter
+from registry.http.targets import with_origin, write
+from registry.state.base import Command, Query
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvEntry, KvGet, KvSet
 from registry.state.locks import KvLock, KvUnlock
@@ -70,49 +60,34 @@ class KvEntryObject(TypedDict):
     ModifyIndex: int
 
 
-_KEY = argument("key", "The key; it may hold slashes.", "Missing key name")
-_RECURSE = Parameter("recurse", "All keys with this prefix.", PRESENT)
-_LISTING = (
-    _RECURSE,
-    Parameter("keys", "Only the names of the keys with this prefix.", PRESENT),
-    Parameter("separator", "With `keys`: cut names after this text, if it follows the prefix."),
-    Parameter("seperator", "The old spelling of `separator`."),
+_NO_KEY = Refusal(400, "Missing key name")
+_KEY = argument("key", "The key; it may hold slashes.", _NO_KEY.text)
+_RECURSE = QueryFlag("recurse", "All keys with this prefix.")
+_KEYS = QueryFlag("keys", "Only the names of the keys with this prefix.")
+_SEPARATOR = Parameter(
+    "separator", "With `keys`: cut names after this text, if it follows the prefix."
 )
-_RAW = Parameter("raw", "Return only the bytes of the value.", PRESENT)
+_MISSPELLED = Parameter("seperator", "The old spelling of `separator`.")
+_LISTING = (*READ, _RECURSE, _KEYS, _SEPARATOR, _MISSPELLED, Refusal(404))
+_RAW = QueryFlag("raw", "Return only the bytes of the value.")
 _CONFLICT = Refusal(400, "Conflicting flags: …")
-_BAD_SESSION = tuple(
-    Refusal(500, text)
-    for text in (
-        "missing session",
-        'invalid session "…"',
-        "failed session lookup: index error: …",
-    )
+_BAD_SESSION = rejections(
+    "missing session",
+    'invalid session "…"',
+    "failed session lookup: index error: …",
 )
-_LOCKING = (
-    Parameter("acquire", "Acquire the lock for this session.", refusals=_BAD_SESSION),
-    Parameter("release", "Release the lock of this session.", refusals=_BAD_SESSION),
-)
-_FLAGS = Parameter(
-    "flags",
-    "A number stored with the value.",
-    UINT64,
-    refusals=(Refusal(500, 'strconv.ParseUint: parsing "…": …'),),
-)
+_ACQUIRE = Parameter("acquire", "Acquire the lock for this session.", refusals=_BAD_SESSION)
+_RELEASE = Parameter("release", "Release the lock of this session.", refusals=_BAD_SESSION)
+_FLAGS = uint_parameter("flags", "A number stored with the value.")
 #: Parameters of writes. Consistency parameters are validated but have no effect.
-_WRITE = (DATACENTER, *BLOCKING, *CONSISTENCY)
+_WRITE = (*READ, CAS, REASON, _CONFLICT)
 _ENTRIES = (
     Answer(list[KvEntryObject], "The entries, values in base64", headers=INDEX_HEADERS),
     Answer(list[str], headers=INDEX_HEADERS),  # with `keys`
 )
 _PLAIN = Answer(TEXT, media=(TEXT_MEDIA,), headers=INDEX_HEADERS)  # with `raw`
-_VALUE = Body(
-    BYTES,
-    "The value, any bytes.",
-    BYTES_MEDIA,
-    required=False,
-    refusals=(Refusal(413, "Request body(… bytes) too large, max size: … bytes. See …."),),
-)
-_NONE = Refusal(404)
+OVER_LIMIT = Refusal(413, "Request body(… bytes) too large, max size: … bytes. See ….")
+_VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, refusals=(OVER_LIMIT,))
 
 _VALUE_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#kv_max_value_size"
 
@@ -124,11 +99,6 @@ _RAW_HEADERS = [
 ]
 
 _ENTRY = b'{"LockIndex":%d,"Key":%b,"Flags":%d%b%b,"CreateIndex":%d,"ModifyIndex":%d}'
-
-
-def key_of(request: ApiRequest) -> bytes:
-    """Return the key in the path, with all its bytes unchanged after percent-decoding."""
-    return request.argument.encode("utf-8", "surrogateescape")
 
 
 def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
@@ -161,172 +131,98 @@ def key_json(key: bytes) -> bytes:
         return encode_json("".join(shown))
 
 
+@routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, *_ENTRIES, _PLAIN)
 @routes.get(
-    "/v1/kv/",
-    Operation(
-        summary="Read a key, or all keys with a prefix",
-        path=(_KEY,),
-        parameters=(*READ, *_LISTING, _RAW),
-        answers=(*_ENTRIES, _PLAIN),
-        refusals=(_NONE,),
-    ),
-    Operation(
-        summary="List all keys, with `recurse` or `keys`",
-        parameters=(*READ, *_LISTING),
-        answers=_ENTRIES,
-        refusals=(_NONE, *_KEY.refusals),
-    ),
+    "/v1/kv/", *_LISTING, *_ENTRIES, _NO_KEY, summary="List all keys, with `recurse` or `keys`"
 )
 async def get(request: ApiRequest) -> ApiResponse:
-    """Return one entry, all with a prefix (`recurse`), or only their names (`keys`)."""
-    options = params.read_options(request)
-    key, query = key_of(request), request.query
-    if "keys" in query:
-        return await _get_keys(request, key, options)
-    if "recurse" in query:
-        return await _get_tree(request, key, options)
-    _require(key)
-    meta = await request.agent.read(KvGet(key=key), options)
+    """Read a key, or all keys with a prefix."""
+    key = _KEY.bytes_of(request)
+    if _KEYS.of(request):
+        separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
+        names = KvKeys(prefix=key, separator=separator)
+        return await _list(request, names, key_json, found=not key)
+    if _RECURSE.of(request):
+        return await _list(request, KvList(prefix=key), lambda pair: entry_json(*pair))
+    if not key:
+        raise _NO_KEY.error()
+    meta = await request.agent.read(KvGet(key=key), request.options)
     entry: KvEntry | None = meta.value
     if entry is None:
         return empty_response(404, meta)
-    if "raw" in query:
+    if _RAW.of(request):
         content_type = TEXT_TYPE if entry.value else ""  # an empty value has no content type
         return ApiResponse(200, entry.value, content_type, index_headers(meta) + _RAW_HEADERS)
-    return _json(b"[%b]" % entry_json(key, entry), meta)
-
-
-async def _get_tree(request: ApiRequest, prefix: bytes, options: ReadOptions) -> ApiResponse:
-    return await _list(request, KvList(prefix=prefix), options, lambda pair: entry_json(*pair))
-
-
-async def _get_keys(request: ApiRequest, prefix: bytes, options: ReadOptions) -> ApiResponse:
-    query = request.query
-    # Consul first had the misspelled name, and clients still send it.
-    name = "separator" if "separator" in query else "seperator"
-    separator = query.get_bytes(name)
-    listing = KvKeys(prefix=prefix, separator=separator)
-    return await _list(request, listing, options, key_json, found=not prefix)
+    body = b"[%b]" % entry_json(key, entry)
+    return ApiResponse(200, body, JSON_TYPE, index_headers(meta), is_json=True)
 
 
 async def _list(
-    request: ApiRequest,
-    query: Query,
-    options: ReadOptions,
-    show: Callable[[Any], bytes],
-    *,
-    found: bool = False,
+    request: ApiRequest, query: Query, show: Callable[[Any], bytes], *, found: bool = False
 ) -> ApiResponse:
     """Return the rows as JSON list. An empty list is a 404 unless `found` is set."""
-    options = msgspec.structs.replace(options, takes_pages=True)
+    options = msgspec.structs.replace(request.options, takes_pages=True)
     meta = await request.agent.read(query, options)
     if not meta.value and not found:
         return empty_response(404, meta)
     return await list_response(meta, show)
 
 
-def _json(body: bytes, meta: ReadResult) -> ApiResponse:
-    return ApiResponse(200, body, JSON_TYPE, index_headers(meta), is_json=True)
-
-
 @routes.put(
     "/v1/kv/",
-    Operation(
-        summary="Write a key: always, if unchanged (`cas`), or with a lock",
-        path=(_KEY,),
-        parameters=(*_WRITE, _FLAGS, CAS, *_LOCKING, REASON),
-        body=_VALUE,
-        answers=shows(bool, "Whether it was written"),
-        refusals=(_CONFLICT,),
-    ),
+    _KEY,
+    *_WRITE,
+    _FLAGS,
+    _ACQUIRE,
+    _RELEASE,
+    _VALUE,
+    Answer(bool, "Whether it was written"),
 )
 async def put(request: ApiRequest) -> ApiResponse:
-    """Write the body: always, if unchanged (`cas`), or to acquire or release a lock."""
-    params.read_options(request)
-    key = key_of(request)
-    _require(key)
-    _refuse_conflict(request, "cas", "acquire", "release")
-    flags = _number(request, "flags") or 0
-    cas = _number(request, "cas")
+    """Write a key: always, if unchanged (`cas`), or with a lock."""
+    if not (key := _KEY.bytes_of(request)):
+        raise _NO_KEY.error()
+    chosen = _choice(request, CAS, _ACQUIRE, _RELEASE)
+    flags, cas = _FLAGS.of(request) or 0, CAS.of(request)
     limit = request.agent.config.limits.kv_max_value_size
     value = await body_within(request, limit, _VALUE_LIMIT_HELP)
-    command = _write_command(request, key, value, flags, cas)
-    return json_response(errors.check(await request.agent.write(with_origin(request, command))))
-
-
-def _write_command(
-    request: ApiRequest, key: bytes, value: bytes, flags: int, cas: int | None
-) -> Command:
-    query = request.query
-    if cas is not None:
-        return KvCas(key=key, value=value, flags=flags, index=cas)
-    if "acquire" in query:
-        return KvLock(key=key, value=value, flags=flags, session=query.get("acquire"))
-    if "release" in query:
-        return KvUnlock(key=key, value=value, flags=flags, session=query.get("release"))
-    return KvSet(key=key, value=value, flags=flags)
-
-
-@routes.delete(
-    "/v1/kv/",
-    Operation(
-        summary="Delete a key, or all keys with a prefix",
-        path=(_KEY,),
-        parameters=(*_WRITE, _RECURSE, CAS, REASON),
-        answers=shows(bool, "Whether it was deleted"),
-        refusals=(_CONFLICT,),
-    ),
-    Operation(
-        summary="Delete all keys, with `recurse`",
-        parameters=(*_WRITE, _RECURSE, CAS, REASON),
-        answers=shows(bool),
-        refusals=_KEY.refusals,
-    ),
-)
-async def delete(request: ApiRequest) -> ApiResponse:
-    """Delete one key, one unchanged key (`cas`), or all keys with a prefix (`recurse`)."""
-    params.read_options(request)
-    key = key_of(request)
-    _refuse_conflict(request, "recurse", "cas")
-    command: Command
-    if "recurse" in request.query:
-        command = KvDeleteTree(prefix=key)
+    if chosen is None:
+        command: Command = KvSet(key=key, value=value, flags=flags)
+    elif cas is not None:
+        command = KvCas(key=key, value=value, flags=flags, index=cas)
     else:
-        _require(key)
-        cas = _number(request, "cas")
+        kind = KvLock if chosen is _ACQUIRE else KvUnlock
+        command = kind(key=key, value=value, flags=flags, session=chosen.of(request))
+    return json_response(await write(request, with_origin(request, command)))
+
+
+@routes.delete("/v1/kv/", _KEY, *_WRITE, _RECURSE, Answer(bool, "Whether it was deleted"))
+@routes.delete("/v1/kv/", *_WRITE, _RECURSE, _NO_KEY, summary="Delete all keys, with `recurse`")
+async def delete(request: ApiRequest) -> bool:
+    """Delete a key, or all keys with a prefix."""
+    key = _KEY.bytes_of(request)
+    if _choice(request, _RECURSE, CAS) is _RECURSE:
+        command: Command = KvDeleteTree(prefix=key)
+    elif not key:
+        raise _NO_KEY.error()
+    else:
+        cas = CAS.of(request)
         command = KvDelete(key=key) if cas is None else KvDeleteCas(key=key, index=cas)
-    return json_response(errors.check(await request.agent.write(with_origin(request, command))))
+    return bool(await write(request, with_origin(request, command)))
 
 
-def _require(key: bytes) -> None:
-    if not key:
-        raise HttpError(400, "Missing key name")
-
-
-def _refuse_conflict(request: ApiRequest, *names: str) -> None:
-    query = request.query
-    if sum(name in query for name in names) > 1:
-        given = sorted(query.pairs(), key=itemgetter(0))  # values keep their order
-        raise HttpError(400, "Conflicting flags: " + urlencode(given))
-
-
-def _number(request: ApiRequest, name: str) -> int | None:
-    """Return an unsigned number from the query, or None if the parameter is missing."""
-    if name not in request.query:
-        return None
-    try:
-        return params.parse_uint(request.query.get(name))
-    except ValueError as problem:
-        raise HttpError(500, str(problem)) from None
+def _choice(request: ApiRequest, *exclusive: Parameter) -> Parameter | None:
+    """Return the one of these parameters that the request has. Raise `HttpError` for several."""
+    given = [parameter for parameter in exclusive if parameter.is_in(request)]
+    if len(given) > 1:
+        pairs = sorted(request.query.pairs(), key=itemgetter(0))  # values keep their order
+        raise _CONFLICT.error(urlencode(pairs))
+    return given[0] if given else None
 
 
 async def body_within(request: ApiRequest, limit: int, help_url: str) -> bytes:
     """Return the whole body. Raise `HttpError` 413 as soon as its size exceeds `limit` bytes."""
     length = request.headers.get("content-length", "")
     if length.isdecimal() and int(length) > limit:
-        raise HttpError(
-            413,
-            f"Request body({int(length)} bytes) too large, "
-            f"max size: {limit} bytes. See {help_url}.",
-        )
+        raise OVER_LIMIT.error(int(length), limit, help_url)
     return await request.body(limit)

@@ -8,29 +8,22 @@ from __future__ import annotations
 
 import sys
 
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, text_response
+from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.endpoints.acl import DISABLED
-from registry.http.operations import TEXT, TEXT_MEDIA, Answer, Operation, Refusal
-from registry.http.options import argument
+from registry.http.operations import PLAIN_TEXT, Refusal, argument
 
 routes = Routes()
 
-UNKNOWN_PROFILE = "Unknown profile"
-COMMAND_LINE = "cmdline"
-
-_OPERATION = Operation(
-    summary="Return a profile of the agent's process; only `cmdline` exists",
-    path=(argument("profile", "The name of the profile."),),
-    answers=(Answer(TEXT, media=(TEXT_MEDIA,)),),
-    refusals=(Refusal(401, DISABLED), Refusal(404, UNKNOWN_PROFILE)),
-)
+UNKNOWN_PROFILE = Refusal(404, "Unknown profile")
+PROFILE = argument("profile", "The name of the profile.")
 
 
-@routes.get("/debug/pprof/", _OPERATION)
-@routes.post("/debug/pprof/", _OPERATION)
+@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE)
+@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE)
 async def profile(request: ApiRequest) -> ApiResponse:
+    """Return a profile of the agent's process; only `cmdline` exists."""
     if not request.agent.config.enable_debug:
-        raise HttpError(401, DISABLED)
-    if request.argument != COMMAND_LINE:
-        raise HttpError(404, UNKNOWN_PROFILE)
+        raise DISABLED.error()
+    if PROFILE.of(request) != "cmdline":
+        raise UNKNOWN_PROFILE.error()
     return text_response("\0".join(sys.argv))

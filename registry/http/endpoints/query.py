@@ -3,36 +3,54 @@
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from registry.agent import prepared_queries
+from registry.errors import NoPath
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
-    Handler,
     HttpError,
+    ReadResponse,
     Routes,
-    empty_response,
     index_headers,
     json_response,
 )
+from registry.http.bodies import json_body
 from registry.http.endpoints.session import CreatedObject
-from registry.http.errors import REFUSED_STATUS, check
-from registry.http.operations import BOOLEAN, Operation, Parameter, Refusal
-from registry.http.options import (
-    DATACENTER,
-    NEAR,
-    READ,
+from registry.http.errors import accepted, to_error
+from registry.http.operations import (
+    BOOLEAN,
+    INDEX_HEADERS,
+    Answer,
+    Parsed,
+    Refusal,
     argument,
-    json_body,
-    reads,
-    shows,
+    rejections,
 )
-from registry.http.params import CONSISTENCY_NAMES, datacenter, parse_bool, read_response
-from registry.http.reads import NEAR_AGENT, ask, options_of, valid_text
+from registry.http.params import (
+    CACHED,
+    DATACENTER,
+    INDEX,
+    NEAR,
+    NO_BOOL,
+    NO_INT,
+    NO_PATH,
+    READ,
+    parse_bool,
+)
+from registry.http.reads import (
+    CONSISTENCY_NAMES,
+    NEAR_AGENT,
+    answer,
+    ask,
+    read_response,
+    refused_read,
+)
 from registry.http.shapes.body_readers import (
     fields,
     fields_of,
@@ -51,7 +69,8 @@ from registry.http.shapes.catalog_views import (
     service_view,
 )
 from registry.http.shapes.views import View
-from registry.state.base import ReadOptions, ReadResult, Refused
+from registry.http.targets import validate_datacenter, write
+from registry.state.base import ReadResult, Refused
 from registry.state.catalog.health import InstanceHealth
 from registry.state.prepared import (
     CreateQuery,
@@ -67,44 +86,54 @@ from registry.state.prepared import (
 )
 from registry.values.durations import MILLISECOND
 from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery
-from registry.values.quote import quote
 
 routes = Routes()
 
-_NOT_FOUND = "Query not found"
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
+
+
+def _parse_limit(text: str) -> int:
+    """Return 0 for no limit. A negative limit means none, too."""
+    if not re.fullmatch("[+-]?[0-9]{1,18}", text):
+        raise ValueError("invalid syntax")
+    return max(int(text), 0)
 
 
 _ID = argument("id", "The id of the query.")
 _NAME = argument("name", "The name or the id of the query, or a name that matches a template.")
-_LIMIT = Parameter(
+_LIMIT = Parsed(
     "limit",
     "Return at most this many instances.",
     {"type": "integer", "minimum": 0},
-    refusals=(Refusal(500, "Bad limit: …"),),
+    parse=_parse_limit,
+    invalid=Refusal(500, f"Bad limit: {NO_INT}"),
 )
-_INVALID_DEFINITION = tuple(
-    Refusal(500, text)
-    for text in (
-        "Invalid prepared query: …",
-        "failed compiling template: …",
-        'invalid session "…"',
-        "name '…' aliases an existing query …",
-        "a query template with an empty name already exists",
-    )
+_CONNECT = Parsed(
+    "connect",
+    "Return only instances that support the service mesh.",
+    BOOLEAN,
+    parse=parse_bool,
+    invalid=Refusal(500, f"Error parsing 'connect' value: {NO_BOOL}"),
+)
+
+_NOT_FOUND = Refusal(404, "Query not found")
+_HAS_ID = Refusal(500, "ID must be empty when creating a new prepared query")
+_INVALID_DEFINITION = rejections(
+    "Invalid prepared query: …",
+    "failed compiling template: …",
+    'invalid session "…"',
+    "name '…' aliases an existing query …",
+    "a query template with an empty name already exists",
 )
 _NO_UUID = Refusal(500, "failed prepared query lookup: index error: …")
 _UNKNOWN = (
     Refusal(500, "Cannot modify non-existent prepared query: '…'"),
     Refusal(500, "Prepared Query lookup failed: …"),
 )
-_UNRUNNABLE = tuple(
-    Refusal(500, text)
-    for text in (
-        "Missing Query ID",
-        "prepared query templates can only be resolved up by name, not by ID",
-        "failed to render template: …",
-    )
+_UNRUNNABLE = rejections(
+    "Missing Query ID",
+    "prepared query templates can only be resolved up by name, not by ID",
+    "failed to render template: …",
 )
 
 
@@ -230,134 +259,95 @@ def _has_body(request: ApiRequest) -> bool:
     return length != "0" or "transfer-encoding" in request.headers
 
 
-def _validate_definition(query: PreparedQuery) -> None:
+@routes.post(
+    "/v1/query", DATACENTER, json_body(object_schema(_FIELDS)), _HAS_ID, *_INVALID_DEFINITION
+)
+async def create(request: ApiRequest) -> CreatedObject:
+    """Create a prepared query."""
+    query = await _read_definition(request)
+    validate_datacenter(request)
+    if query.id:
+        raise _HAS_ID.error()
     if error := query_error(query):
         raise HttpError(500, error)
+    created = await write(request, CreateQuery(query=query))
+    return {"ID": created}
 
 
-@routes.post(
-    "/v1/query",
-    Operation(
-        summary="Create a prepared query",
-        parameters=(DATACENTER,),
-        body=json_body(object_schema(_FIELDS)),
-        answers=shows(CreatedObject),
-        refusals=(
-            Refusal(500, "ID must be empty when creating a new prepared query"),
-            *_INVALID_DEFINITION,
-        ),
-    ),
-)
-async def create(request: ApiRequest) -> ApiResponse:
-    query = await _read_definition(request)
-    datacenter(request)
-    if query.id:
-        raise HttpError(500, "ID must be empty when creating a new prepared query")
-    _validate_definition(query)
-    created = check(await request.agent.write(CreateQuery(query=query)))
-    return json_response({"ID": created})
+@routes.get("/v1/query", *READ)
+async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
+    """List the prepared queries."""
+    return await answer(request, ListQueries(), query_view)
 
 
 @routes.get(
-    "/v1/query",
-    Operation(summary="List the prepared queries", parameters=READ, answers=reads(list[QueryView])),
+    "/v1/query/", _ID, *READ, Answer(list[QueryView], headers=INDEX_HEADERS), _NOT_FOUND, _NO_UUID
 )
-async def list_queries(request: ApiRequest) -> ApiResponse:
-    query = ListQueries()
-    meta = await ask(request, query)
-    return read_response(request, query, meta, [query_view(each) for each in meta.value])
-
-
 @routes.get(
     "/v1/query/",
-    Operation(
-        summary="Return a prepared query in a list",
-        path=(_ID,),
-        parameters=READ,
-        answers=reads(list[QueryView]),
-        refusals=(Refusal(404, _NOT_FOUND), _NO_UUID),
-    ),
-    Operation(
-        summary="Execute a prepared query",
-        path=(_NAME, _EXECUTE),
-        parameters=(
-            *READ,
-            NEAR,
-            _LIMIT,
-            Parameter(
-                "connect",
-                "Return only instances that support the service mesh.",
-                BOOLEAN,
-                refusals=(Refusal(500, "Error parsing 'connect' value: …"),),
-            ),
-        ),
-        answers=reads(ExecutionView),
-        refusals=(Refusal(404, _NOT_FOUND), *_UNRUNNABLE),
-    ),
-    Operation(
-        summary="Return the prepared query that a name resolves to",
-        path=(_NAME, _EXPLAIN),
-        parameters=(*READ, _LIMIT),
-        answers=reads(ExplanationView),
-        refusals=(Refusal(404, _NOT_FOUND), *_UNRUNNABLE),
-    ),
+    _NAME,
+    _EXECUTE,
+    *READ,
+    CACHED,
+    NEAR,
+    _LIMIT,
+    _CONNECT,
+    Answer(ExecutionView, headers=INDEX_HEADERS),
+    _NOT_FOUND,
+    *_UNRUNNABLE,
+    summary="Execute a prepared query",
+)
+@routes.get(
+    "/v1/query/",
+    _NAME,
+    _EXPLAIN,
+    *READ,
+    _LIMIT,
+    Answer(ExplanationView, headers=INDEX_HEADERS),
+    _NOT_FOUND,
+    *_UNRUNNABLE,
+    summary="Return the prepared query that a name resolves to",
 )
 async def get(request: ApiRequest) -> ApiResponse:
-    """Return a definition by id. With `/execute` or `/explain`, run or show it by name or id."""
-    asked = valid_text(request.argument)
+    """Return a prepared query in a list."""
+    asked = _ID.of(request)
     if request.path.endswith(_EXECUTE):
         return await _execute(request, asked.removesuffix(_EXECUTE))
     if request.path.endswith(_EXPLAIN):
         return await _explain(request, asked.removesuffix(_EXPLAIN))
     query = GetQuery(id=asked)
-    if "index" in request.query:  # fail at once if the query does not exist, instead of blocking
+    if INDEX.is_in(request):  # fail at once if the query does not exist, instead of blocking
         _found(request, await ask(request, query, at_once=True))
     meta = await ask(request, query)
     return read_response(request, query, meta, [query_view(_found(request, meta))])
 
 
-async def _require_known(request: ApiRequest, query_id: str) -> None:
-    found = await request.agent.read(GetQuery(id=query_id), ReadOptions())
-    check(modifiable(query_id, found.value))
-
-
 @routes.put(
     "/v1/query/",
-    Operation(
-        summary="Replace a prepared query",
-        path=(_ID,),
-        parameters=(DATACENTER,),
-        body=json_body(object_schema(_FIELDS)),
-        refusals=(*_INVALID_DEFINITION, *_UNKNOWN),
-    ),
+    _ID,
+    DATACENTER,
+    json_body(object_schema(_FIELDS)),
+    *_INVALID_DEFINITION,
+    *_UNKNOWN,
 )
-async def update(request: ApiRequest) -> ApiResponse:
-    _refuse_method(request)
+async def update(request: ApiRequest) -> None:
+    """Replace a prepared query."""
+    _validate_method(request)
     query = await _read_definition(request, required=False)
-    datacenter(request)
-    query = msgspec.structs.replace(query, id=valid_text(request.argument))
-    if query_error(query):
+    query = msgspec.structs.replace(query, id=_ID.of(request))
+    if error := query_error(query):
         # Report an unknown id before errors in the definition.
-        await _require_known(request, query.id)
-        _validate_definition(query)
-    check(await request.agent.write(UpdateQuery(query=query)))
-    return empty_response()
+        found = await request.agent.read(GetQuery(id=query.id), request.options)
+        accepted(modifiable(query.id, found.value))
+        raise HttpError(500, error)
+    await write(request, UpdateQuery(query=query))
 
 
-@routes.delete(
-    "/v1/query/",
-    Operation(
-        summary="Delete a prepared query",
-        path=(_ID,),
-        parameters=(DATACENTER,),
-        refusals=_UNKNOWN,
-    ),
-)
-async def delete(request: ApiRequest) -> ApiResponse:
-    _refuse_method(request)
-    datacenter(request)
-    check(await request.agent.write(DeleteQuery(id=valid_text(request.argument))))
-    return empty_response()
+@routes.delete("/v1/query/", _ID, DATACENTER, *_UNKNOWN)
+async def delete(request: ApiRequest) -> None:
+    """Delete a prepared query."""
+    _validate_method(request)
+    await write(request, DeleteQuery(id=_ID.of(request)))
 
 
 def _methods(request: ApiRequest) -> str:
@@ -365,7 +355,7 @@ def _methods(request: ApiRequest) -> str:
     return "GET" if runs else "GET,PUT,DELETE"
 
 
-def _refuse_method(request: ApiRequest) -> None:
+def _validate_method(request: ApiRequest) -> None:
     """Raise `HttpError` 405: `/execute` and `/explain` are read-only."""
     if request.method not in _methods(request).split(","):
         allowed = (("Allow", _methods(request)),)
@@ -374,50 +364,44 @@ def _refuse_method(request: ApiRequest) -> None:
 
 async def _other_method(request: ApiRequest) -> ApiResponse:
     """Answer methods without a handler. The allowed ones depend on the end of the path."""
-    if request.method == "OPTIONS":
-        response = json_response({})
-        response.headers.append(("Allow", f"OPTIONS,{_methods(request)}"))
-        return response
-    allowed = (("Allow", _methods(request)),)
-    raise HttpError(405, f"method {request.method} not allowed", allowed)
+    if request.method != "OPTIONS":
+        _validate_method(request)  # always raises
+    response = json_response({})
+    response.headers.append(("Allow", f"OPTIONS,{_methods(request)}"))
+    return response
 
 
-def _serve_other_methods(handler: Handler) -> None:
-    for method in ("OPTIONS", "POST", "HEAD", "PATCH"):
-        routes.add(method, "/v1/query/")(handler)
-
-
-_serve_other_methods(_other_method)
+for _method in ("OPTIONS", "POST", "HEAD", "PATCH"):
+    routes.add(_method, "/v1/query/")(_other_method)
 
 
 def _found(request: ApiRequest, meta: ReadResult) -> Any:
     """Return the value of a read. Raise `HttpError` if it is missing or an error."""
     headers = tuple(index_headers(meta))
     if isinstance(meta.value, Refused):
-        raise HttpError(REFUSED_STATUS.get(meta.value.kind, 500), meta.value.reason, headers)
+        raise to_error(meta.value, headers)
     if meta.value is None:
         # With `?cached`, Consul's cache loses the type of the error, so the status is 500.
-        raise HttpError(500 if request.cached is not None else 404, _NOT_FOUND, headers)
+        raise HttpError(500 if request.cached is not None else 404, _NOT_FOUND.text, headers)
     return meta.value
-
-
-def _nonblocking_options(request: ApiRequest) -> ReadOptions:
-    """Return the read options without blocking: executing a query has no index to wait for."""
-    return msgspec.structs.replace(options_of(request), min_index=0, wait_ms=0)
 
 
 async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     node = request.agent.node_name
-    limit = _limit(request)
-    near = valid_text(request.query.get("near"))
+    limit = _LIMIT.of(request)
+    near = NEAR.of(request)
     query = ExecuteQuery(
         name=name,
         near=node if near in (NEAR_AGENT, "_ip") else near,
         agent_node=node,
-        connect=_connect(request),
+        connect=bool(_CONNECT.of(request)),
     )
-    options = _nonblocking_options(request)  # first: `?dc` may replace the agent
-    ran = await prepared_queries.execute(request.agent, query, options)
+    # Executing a query has no index to wait for.
+    options = msgspec.structs.replace(request.options, min_index=0, wait_ms=0)
+    try:
+        ran = await prepared_queries.execute(request.agent, query, options)
+    except NoPath as problem:
+        raise refused_read(NO_PATH.error()) from problem
     meta = ran.meta
     execution: Execution = _found(request, meta)
     instances = list(execution.instances)
@@ -439,30 +423,10 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     return read_response(request, query, meta, result)
 
 
-def _connect(request: ApiRequest) -> bool:
-    given = request.query.get("connect")
-    try:
-        return bool(given) and parse_bool(given)
-    except ValueError as problem:
-        raise HttpError(500, f"Error parsing 'connect' value: {problem}") from None
-
-
-def _limit(request: ApiRequest) -> int:
-    """Return `?limit=`, or 0 for no limit. A negative limit means none, too."""
-    given = request.query.get("limit")
-    if not given:
-        return 0
-    digits = given[1:] if given[0] in "+-" else given
-    if not (digits.isascii() and digits.isdigit()) or len(digits) > 18:
-        raise HttpError(500, f"Bad limit: strconv.Atoi: parsing {quote(given)}: invalid syntax")
-    return max(int(given), 0)
-
-
 async def _explain(request: ApiRequest, name: str) -> ApiResponse:
     query = ExplainQuery(name=name)
-    _limit(request)  # validated, but has no effect here
-    options = _nonblocking_options(request)
-    meta = await request.agent.read(query, options)
+    _LIMIT.of(request)  # validated, but has no effect here
+    meta = await ask(request, query, at_once=True)
     result = ExplanationView(
         query_view(_found(request, meta)),
         0,

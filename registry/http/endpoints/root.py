@@ -4,25 +4,20 @@ from __future__ import annotations
 
 from registry.config.web_ui import serves_ui, ui_path
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.operations import TEXT, TEXT_MEDIA, Answer, Operation
+from registry.http.operations import PLAIN_TEXT, TEXT, Answer
 from registry.http.pipeline import redirection
 
 routes = Routes()
 
-_TEXT_ANSWER = (Answer(TEXT, media=(TEXT_MEDIA,)),)
 
 ROBOTS = "User-agent: *\nDisallow: /\n"
 
 
-@routes.get(
-    "/",
-    Operation(
-        summary="Return the name of the service",
-        answers=(*_TEXT_ANSWER, Answer(TEXT, "To the web UI, where it is on", 301, ("text/html",))),
-    ),
-)
+@routes.add("HEAD", "/")  # for monitors
+@routes.add("OPTIONS", "/")
+@routes.get("/", PLAIN_TEXT, Answer(TEXT, "To the web UI, where it is on", 301, ("text/html",)))
 async def index(request: ApiRequest) -> ApiResponse:
-    """Return a short text or redirect to the UI. Also serves HEAD, which monitors use."""
+    """Return the name of the service."""
     config = request.agent.config
     if request.method == "OPTIONS" or not serves_ui(config):
         return text_response("Consul Agent")
@@ -33,13 +28,7 @@ async def index(request: ApiRequest) -> ApiResponse:
     return response
 
 
-for _method in ("HEAD", "OPTIONS"):
-    routes.add(_method, "/")(index)
-
-
-@routes.get(
-    "/robots.txt",
-    Operation(summary="Exclude crawlers", answers=_TEXT_ANSWER),
-)
+@routes.get("/robots.txt", PLAIN_TEXT)
 async def robots(request: ApiRequest) -> ApiResponse:
+    """Exclude crawlers."""
     return text_response(ROBOTS)

@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NotRequired, TypedDict
+from typing import Any, Final, TypedDict, cast
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
-from registry.http import errors, params
 from registry.http.api import (
     ApiRequest,
-    ApiResponse,
     HttpError,
+    ReadResponse,
     Routes,
     encode_json,
     index_headers,
-    json_response,
 )
+from registry.http.bodies import UNDECODABLE, decode_json, json_body
+from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.long_answers import list_response
-from registry.http.operations import Operation, Refusal
-from registry.http.options import DATACENTER, READ, argument, json_body, reads, shows
-from registry.http.reads import ask, required_argument
+from registry.http.operations import Refusal, argument, rejections
+from registry.http.params import DATACENTER, READ
+from registry.http.reads import ask
 from registry.http.shapes.body_readers import (
     anything,
     fields,
@@ -31,6 +32,8 @@ from registry.http.shapes.body_readers import (
     texts,
     unsigned,
 )
+from registry.http.shapes.views import View
+from registry.http.targets import validate_datacenter, write
 from registry.state.base import Query, Refused
 from registry.state.sessions import (
     SessionCreate,
@@ -55,39 +58,35 @@ _SECONDS_BELOW: Final = 1000
 _INT64_HALF: Final = 1 << 63
 
 _SESSION: Final = argument("session", "The id of the session.", "Missing session")
-_NODE: Final = argument("node", "The name of the node.", "Missing node name")
 _NO_UUID: Final = Refusal(500, "failed session lookup: index error: …")
-_INVALID_SESSION: Final = tuple(
-    Refusal(500, text)
-    for text in (
-        "Must provide Node",
-        "Invalid Behavior setting '…'",
-        "Session TTL '…' invalid: …",
-        "Invalid Session TTL '…', must be between […]",
-        "Missing node registration",
-        "Missing check '…' registration",
-        "Check '…' is in … state",
-    )
+_NOT_FOUND: Final = Refusal(404, "Session id '…' not found")
+_NO_NODE: Final = Refusal(500, "Must provide Node")
+_BAD_BEHAVIOR: Final = Refusal(500, "Invalid Behavior setting '…'")
+_BAD_TTL: Final = Refusal(500, "Session TTL '…' invalid: …")
+_TTL_RANGE: Final = Refusal(500, "Invalid Session TTL '…', must be between […]")
+_UNHEALTHY: Final = rejections(
+    "Missing node registration", "Missing check '…' registration", "Check '…' is in … state"
 )
+_INVALID_SESSION: Final = (_NO_NODE, _BAD_BEHAVIOR, _BAD_TTL, _TTL_RANGE, *_UNHEALTHY)
 
 
-class ServiceCheckObject(TypedDict):
-    ID: str
-    Namespace: str
+class ServiceCheckObject(View, frozen=True):
+    id: str
+    namespace: str
 
 
-class SessionObject(TypedDict):
-    ID: str
-    Name: str
-    Node: str
-    LockDelay: int
-    Behavior: str
-    TTL: str
-    NodeChecks: tuple[str, ...] | None
-    ServiceChecks: list[ServiceCheckObject] | None
-    Checks: NotRequired[tuple[str, ...]]
-    CreateIndex: int
-    ModifyIndex: int
+class SessionObject(View, frozen=True):
+    id: str
+    name: str
+    node: str
+    lock_delay: int
+    behavior: str
+    ttl: str
+    node_checks: tuple[str, ...] | None
+    service_checks: list[ServiceCheckObject] | None
+    checks: tuple[str, ...] | UnsetType
+    create_index: int
+    modify_index: int
 
 
 class CreatedObject(TypedDict):
@@ -115,57 +114,42 @@ _CREATE_FIELDS: Final = fields(
 )
 
 
-def session_json(session: Session) -> dict[str, Any]:
-    """Return a session as a `SessionObject`."""
-    shown: dict[str, Any] = {
-        "ID": session.id,
-        "Name": session.name,
-        "Node": session.node,
-        "LockDelay": session.lock_delay_ns,
-        "Behavior": session.behavior,
-        "TTL": session.ttl,
-        "NodeChecks": session.node_checks,
-        "ServiceChecks": _service_checks_json(session.service_checks),
-    }
-    if session.checks:
-        shown["Checks"] = session.checks
-    shown["CreateIndex"] = session.create_index
-    shown["ModifyIndex"] = session.modify_index
-    return shown
-
-
-def _service_checks_json(checks: tuple[ServiceCheck, ...] | None) -> list[dict[str, str]] | None:
-    if checks is None:
-        return None
-    return [{"ID": check.id, "Namespace": check.namespace} for check in checks]
+def session_view(session: Session) -> SessionObject:
+    checks = session.service_checks
+    return SessionObject(
+        session.id,
+        session.name,
+        session.node,
+        session.lock_delay_ns,
+        session.behavior,
+        session.ttl,
+        session.node_checks,
+        None if checks is None else list(map(ServiceCheckObject.of, checks)),
+        session.checks or UNSET,
+        session.create_index,
+        session.modify_index,
+    )
 
 
 @routes.put(
     "/v1/session/create",
-    Operation(
-        summary="Create a session",
-        parameters=(DATACENTER,),
-        body=json_body(object_schema(_CREATE_FIELDS), required=False),
-        answers=shows(CreatedObject),
-        refusals=_INVALID_SESSION,
-    ),
+    DATACENTER,
+    json_body(object_schema(_CREATE_FIELDS), required=False),
+    *_INVALID_SESSION,
 )
-async def create(request: ApiRequest) -> ApiResponse:
-    """Create a session and return its id. Without a body, all values are defaults."""
+async def create(request: ApiRequest) -> CreatedObject:
+    """Create a session."""
     body = await request.body()
-    if body.isspace():
-        raise HttpError(400, "Request decode failed: EOF")
-    value = params.decode_json(request, body)
+    value = decode_json(body) if body else None  # without a body, all values are defaults
     given = {} if value is None else value
     try:
         found = read_fields(given, _CREATE_FIELDS, "Session", lenient=True)
         command = _create_command(request, {**_null_lists(given), **found})
     except ValueError as problem:
-        raise HttpError(400, f"Request decode failed: {problem}") from None
-    params.datacenter(request)
-    command = _with_ttl(request, command)
-    session: Session = errors.check(await request.agent.write(command))
-    return json_response({"ID": session.id})
+        raise UNDECODABLE.error(problem) from None
+    validate_datacenter(request)
+    session: Session = await write(request, _with_ttl(request, command))
+    return {"ID": session.id}
 
 
 def _create_command(request: ApiRequest, given: dict[str, Any]) -> SessionCreate:
@@ -228,105 +212,57 @@ def _lock_delay_ns(given: dict[str, Any]) -> int:
 def _with_ttl(request: ApiRequest, command: SessionCreate) -> SessionCreate:
     """Validate the command and add its parsed TTL. Raise `HttpError` 500 if it is invalid."""
     if not command.node:
-        raise HttpError(500, "Must provide Node")
+        raise _NO_NODE.error()
     if command.behavior not in (RELEASE, DELETE):
-        raise HttpError(500, f"Invalid Behavior setting '{command.behavior}'")
-    return msgspec.structs.replace(command, ttl_ns=_ttl_ns(request, command.ttl))
-
-
-def _ttl_ns(request: ApiRequest, ttl: str) -> int:
-    if not ttl:
-        return 0
+        raise _BAD_BEHAVIOR.error(command.behavior)
     try:
-        ttl_ns = parse_duration(ttl)
+        ttl_ns = parse_duration(command.ttl) if command.ttl else 0
     except ValueError as problem:
-        raise HttpError(500, f"Session TTL '{ttl}' invalid: {problem}") from None
+        raise _BAD_TTL.error(command.ttl, problem) from None
     least_ns = request.agent.config.session_ttl_min_ns
     if ttl_ns and not least_ns <= ttl_ns <= TTL_NS_MAX:
-        raise HttpError(
-            500,
-            f"Invalid Session TTL '{ttl_ns}', must be between "
-            f"[{format_duration(least_ns)}={format_duration(TTL_NS_MAX)}]",
-        )
-    return ttl_ns
+        raise _TTL_RANGE.error(ttl_ns, f"{format_duration(least_ns)}={format_duration(TTL_NS_MAX)}")
+    return msgspec.structs.replace(command, ttl_ns=ttl_ns)
 
 
-@routes.put(
-    "/v1/session/destroy/",
-    Operation(
-        summary="Destroy a session; its locked keys are released or deleted",
-        path=(_SESSION,),
-        parameters=(DATACENTER,),
-        answers=shows(bool),
-        refusals=(_NO_UUID,),
-    ),
-)
-async def destroy(request: ApiRequest) -> ApiResponse:
-    session_id = required_argument(request, "Missing session")
-    params.datacenter(request)
-    errors.check(await request.agent.write(SessionDestroy(id=session_id)))
-    return json_response(True)
+@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, _NO_UUID)
+async def destroy(request: ApiRequest) -> bool:
+    """Destroy a session; its locked keys are released or deleted."""
+    await write(request, SessionDestroy(id=_SESSION.of(request)))
+    return True
 
 
-@routes.put(
-    "/v1/session/renew/",
-    Operation(
-        summary="Renew a session, which restarts its TTL",
-        path=(_SESSION,),
-        parameters=READ,
-        answers=shows(list[SessionObject]),
-        refusals=(_NO_UUID, Refusal(404, "Session id '…' not found")),
-    ),
-)
-async def renew(request: ApiRequest) -> ApiResponse:
-    """Renew a session and return it in a list. Raise `HttpError` 404 if it does not exist."""
-    params.read_options(request)  # validates all; only `?dc=` has an effect
-    session_id = required_argument(request, "Missing session")
-    session: Session | None = errors.check(await request.agent.write(SessionRenew(id=session_id)))
+@routes.put("/v1/session/renew/", _SESSION, *READ, _NO_UUID, _NOT_FOUND)
+async def renew(request: ApiRequest) -> list[SessionObject]:
+    """Renew a session, which restarts its TTL."""
+    session_id = _SESSION.of(request)
+    session: Session | None = await write(request, SessionRenew(id=session_id))
     if session is None:
-        raise HttpError(404, f"Session id '{session_id}' not found")
-    return json_response([session_json(session)])
+        raise _NOT_FOUND.error(session_id)
+    return [session_view(session)]
 
 
-@routes.get(
-    "/v1/session/info/",
-    Operation(
-        summary="Return a session in a list, which is empty if it does not exist",
-        path=(_SESSION,),
-        parameters=READ,
-        answers=reads(list[SessionObject]),
-        refusals=(_NO_UUID,),
-    ),
-)
-async def info(request: ApiRequest) -> ApiResponse:
-    session_id = required_argument(request, "Missing session")
-    return await _sessions(request, SessionInfo(id=session_id))
+@routes.get("/v1/session/info/", _SESSION, *READ, _NO_UUID)
+async def info(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
+    """Return a session in a list, which is empty if it does not exist."""
+    return await _sessions(request, SessionInfo(id=_SESSION.of(request)))
 
 
-@routes.get(
-    "/v1/session/node/",
-    Operation(
-        summary="List the sessions of a node",
-        path=(_NODE,),
-        parameters=READ,
-        answers=reads(list[SessionObject]),
-    ),
-)
-async def of_node(request: ApiRequest) -> ApiResponse:
-    node = required_argument(request, "Missing node name")
-    return await _sessions(request, SessionsOfNode(node=node))
+@routes.get("/v1/session/node/", NODE_NAME, *READ)
+async def of_node(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
+    """List the sessions of a node."""
+    return await _sessions(request, SessionsOfNode(node=NODE_NAME.of(request)))
 
 
-@routes.get(
-    "/v1/session/list",
-    Operation(summary="List all sessions", parameters=READ, answers=reads(list[SessionObject])),
-)
-async def list_all(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/session/list", *READ)
+async def list_all(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
+    """List all sessions."""
     return await _sessions(request, SessionList())
 
 
-async def _sessions(request: ApiRequest, query: Query) -> ApiResponse:
+async def _sessions(request: ApiRequest, query: Query) -> ReadResponse[list[SessionObject]]:
     meta = await ask(request, query, takes_pages=True)
     if isinstance(meta.value, Refused):
         raise HttpError(500, meta.value.reason, tuple(index_headers(meta)))
-    return await list_response(meta, lambda session: encode_json(session_json(session)))
+    response = await list_response(meta, lambda session: encode_json(session_view(session)))
+    return cast("ReadResponse[list[SessionObject]]", response)

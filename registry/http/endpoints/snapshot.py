@@ -8,35 +8,28 @@ from typing import IO
 
 from registry.background import in_background
 from registry.errors import Corrupt
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, empty_response
-from registry.http.errors import check
-from registry.http.operations import (
-    BYTES,
-    PRESENT,
-    Answer,
-    Body,
-    Operation,
-    Parameter,
-    Refusal,
-)
-from registry.http.options import DATACENTER, INDEX_HEADERS, STALE
-from registry.http.params import datacenter
+from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
+from registry.http.bodies import BODY_TOO_LARGE
+from registry.http.errors import accepted
+from registry.http.operations import BYTES, INDEX_HEADERS, Answer, Body, QueryFlag, Refusal
+from registry.http.params import DATACENTER, STALE
 from registry.http.shapes.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
+from registry.http.targets import validate_datacenter
 from registry.server.restores import replace_state
 from registry.server.rpc.calls import DumpCall, FactsCall
 from registry.state.backup.rows import BadRow
+from registry.state.base import ReadResult
 
 routes = Routes()
 
 CONTENT_TYPE = "application/x-gzip"
 
-NO_STALE_RESTORE = "stale not allowed for restore"
-_NOT_STALE = Parameter(
-    "stale",
-    "Not allowed: only the leader can restore.",
-    PRESENT,
-    refusals=(Refusal(500, NO_STALE_RESTORE),),
-)
+_STALE_RESTORE = Refusal(500, "stale not allowed for restore")
+_BAD_ROW = Refusal(400, "the snapshot cannot be restored: …")
+_CORRUPT = Refusal(500, "failed to restore snapshot: …")
+_OVERTAKEN = Refusal(409, "another restore came in between; nothing was restored")
+_STALE = QueryFlag("stale", "Not allowed: only the leader can restore.", refusals=(_STALE_RESTORE,))
+_FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, refusals=(BODY_TOO_LARGE,))
 
 #: How much of a response is read from disk at a time, and how much of a request is written.
 _BUFFER_BYTES = 1 << 20
@@ -44,22 +37,16 @@ _BUFFER_BYTES = 1 << 20
 
 @routes.get(
     "/v1/snapshot",
-    Operation(
-        summary="Return a snapshot of the replicated state",
-        parameters=(DATACENTER, STALE),
-        answers=(Answer(BYTES, "The snapshot file", media=(CONTENT_TYPE,), headers=INDEX_HEADERS),),
-    ),
+    DATACENTER,
+    STALE,
+    Answer(BYTES, "The snapshot file", media=(CONTENT_TYPE,), headers=INDEX_HEADERS),
 )
 async def save(request: ApiRequest) -> ApiResponse:
-    datacenter(request)
+    """Return a snapshot of the replicated state."""
     dump = await request.agent.backend.ask(DumpCall())
     servers = (await request.agent.backend.ask(FactsCall())).configuration
     file = await in_background(lambda pace: write_archive(dump, servers, pace))
-    headers = [
-        ("X-Consul-Index", str(dump.index or 1)),
-        ("X-Consul-Knownleader", "true"),
-        ("X-Consul-Lastcontact", "0"),
-    ]
+    headers = index_headers(ReadResult(index=dump.index, value=None))
     return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=_read_parts(file))
 
 
@@ -71,44 +58,27 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
         file.close()
 
 
-@routes.put(
-    "/v1/snapshot",
-    Operation(
-        summary="Replace the replicated state by a snapshot",
-        parameters=(DATACENTER, _NOT_STALE),
-        body=Body(
-            BYTES,
-            "The snapshot file.",
-            CONTENT_TYPE,
-            refusals=(Refusal(413, "Request body(… bytes) too large…"),),
-        ),
-        refusals=(
-            Refusal(400, "the snapshot cannot be restored: …"),
-            Refusal(500, "failed to restore snapshot: …"),
-            Refusal(409, "another restore came in between; nothing was restored"),
-        ),
-    ),
-)
-async def restore(request: ApiRequest) -> ApiResponse:
-    """Verify the whole file, then replace the state by commands (`state.backup.restore`)."""
-    datacenter(request)
-    if "stale" in request.query:
-        raise HttpError(500, NO_STALE_RESTORE)
+@routes.put("/v1/snapshot", DATACENTER, _STALE, _FILE, _BAD_ROW, _CORRUPT, _OVERTAKEN)
+async def restore(request: ApiRequest) -> None:
+    """Replace the replicated state by a snapshot."""
+    validate_datacenter(request)
+    if _STALE.of(request):
+        raise _STALE_RESTORE.error()
+    # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     archive = spool()
     try:
         await _receive(request, archive)
         state = await in_background(lambda pace: read_archive(archive, pace))
     except BadRow as problem:
-        raise HttpError(400, f"the snapshot cannot be restored: {problem}") from problem
+        raise _BAD_ROW.error(problem) from problem
     except Corrupt as problem:
-        raise HttpError(500, f"failed to restore snapshot: {problem}") from problem
+        raise _CORRUPT.error(problem) from problem
     finally:
         await asyncio.to_thread(archive.close)  # deleting a large file takes time
     try:
-        check(await replace_state(request.agent.write, state))
+        accepted(await replace_state(request.agent.write, state))
     finally:
         await asyncio.to_thread(state.close)
-    return empty_response()
 
 
 async def _receive(request: ApiRequest, file: IO[bytes]) -> None:

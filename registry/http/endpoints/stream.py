@@ -30,13 +30,13 @@ import msgspec
 
 from registry.background import in_background
 from registry.errors import RegistryError
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, encode_json
+from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedTopic, Item
-from registry.http.operations import TEXT, Answer, Operation, Parameter, Refusal
-from registry.http.options import DATACENTER
-from registry.http.params import datacenter
-from registry.state.base import Query, ReadOptions
+from registry.http.operations import TEXT, Answer, Parameter, Refusal
+from registry.http.params import DATACENTER, INDEX
+from registry.http.targets import validate_datacenter
+from registry.state.base import Query
 from registry.state.kv import KvGet
 from registry.state.pages import Pages
 from registry.state.recent import Changed, ChangedAfter
@@ -72,54 +72,42 @@ _TOPICS: Final = (
 )
 
 
-@routes.get(
-    "/v1/stream",
-    Operation(
-        summary="Stream changes of many things on one connection",
-        about="Server-sent events. `reset`: the topic's items follow; forget all others. "
-        "`change`: the value of an item, null if deleted. `ready`: the client is up to date with "
-        "this index; the event's id is for `Last-Event-ID`. `problem`: why reading fails.",
-        parameters=(
-            DATACENTER,
-            Parameter(
-                "topic",
-                f"What to watch: {_TOPICS}.",
-                {"type": "string", "examples": ["services", "prefix:app/"]},
-                repeated=True,
-                required=True,
-                refusals=(
-                    Refusal(400, "Missing topic: …"),
-                    Refusal(400, "Unknown topic …"),
-                    Refusal(400, "Too many topics: …"),
-                ),
-            ),
-            Parameter(
-                "index",
-                "Send only changes after this index, or after `now`; by default everything.",
-                {"type": "string", "pattern": f"^({_ID}|now)$"},
-                refusals=(Refusal(400, "Invalid index"),),
-            ),
-            Parameter(
-                "Last-Event-ID",
-                "The same as `index`, as browsers send it.",
-                {"type": "string", "pattern": f"^({_ID}|now)$"},
-                place="header",
-            ),
-        ),
-        answers=(Answer(TEXT, media=(EVENTS_TYPE,)),),
-    ),
+_UNKNOWN_TOPIC: Final = Refusal(400, f"Unknown topic …: it has to be {_TOPICS}")
+_TOO_MANY: Final = Refusal(400, f"Too many topics: {TOPICS_MAX} at most")
+_TOPIC: Final = Parameter(
+    "topic",
+    f"What to watch: {_TOPICS}.",
+    {"type": "string", "examples": ["services", "prefix:app/"]},
+    repeated=True,
+    missing=Refusal(400, f"Missing topic: {_TOPICS}"),
+    refusals=(_UNKNOWN_TOPIC, _TOO_MANY),
 )
+_SEEN: Final = Parameter(
+    "index",
+    "Send only changes after this index, or after `now`; by default everything.",
+    {"type": "string", "pattern": f"^({_ID}|now)$"},
+    refusals=(INDEX.invalid,),
+)
+_LAST_ID: Final = Parameter(
+    "Last-Event-ID", "The same as `index`, as browsers send it.", _SEEN.schema, place="header"
+)
+
+
+@routes.get("/v1/stream", DATACENTER, _TOPIC, _SEEN, _LAST_ID, Answer(TEXT, media=(EVENTS_TYPE,)))
 async def stream(request: ApiRequest) -> ApiResponse:
-    home = datacenter(request)
-    topics = [_topic(text) for text in dict.fromkeys(request.query.get_all("topic"))]
-    if not topics:
-        raise HttpError(400, f"Missing topic: {_TOPICS}")
+    """Stream changes of many things on one connection.
+
+    Server-sent events. `reset`: the topic's items follow; forget all others. `change`: the value of
+    an item, null if deleted. `ready`: the client is up to date with this index; the event's id is
+    for `Last-Event-ID`. `problem`: why reading fails.
+    """
+    validate_datacenter(request)
+    topics = [_topic(text) for text in dict.fromkeys(_TOPIC.of(request))]
     if len(topics) > TOPICS_MAX:
-        raise HttpError(400, f"Too many topics: {TOPICS_MAX} at most")
-    seen = request.headers.get("last-event-id") or request.query.get("index") or "0"
+        raise _TOO_MANY.error()
+    seen = _LAST_ID.of(request) or _SEEN.of(request) or "0"
     index, cluster_id = (0, "") if seen == "now" else _seen(seen)
-    options = ReadOptions(datacenter=home, takes_pages=True)
-    follower = _Follower(request, options, topics, Changed(index, cluster_id, ()))
+    follower = _Follower(request, topics, Changed(index, cluster_id, ()))
     # Read before sending the head, so that an error becomes a normal error response.
     first = await follower.changed()
     if seen == "now":
@@ -131,7 +119,7 @@ async def stream(request: ApiRequest) -> ApiResponse:
 
 def _topic(text: str) -> FollowedTopic:
     if (topic := FollowedTopic.parse(text)) is None:
-        raise HttpError(400, f"Unknown topic {text!r}: it has to be {_TOPICS}")
+        raise _UNKNOWN_TOPIC.error(repr(text))
     return topic
 
 
@@ -139,18 +127,16 @@ def _seen(text: str) -> tuple[int, str]:
     """Parse an event id to index and cluster id, which is "" if it is missing."""
     found = re.fullmatch(_ID, text, re.ASCII)
     if found is None or int(found[1]) >= 1 << 63:
-        raise HttpError(400, "Invalid index")
+        raise INDEX.invalid.error()
     return int(found[1]), found[2] or ""
 
 
 class _Follower:
     """Produces the events for one connection."""
 
-    def __init__(
-        self, request: ApiRequest, options: ReadOptions, topics: list[FollowedTopic], seen: Changed
-    ) -> None:
+    def __init__(self, request: ApiRequest, topics: list[FollowedTopic], seen: Changed) -> None:
         self._agent, self._shared = request.agent, request.shared
-        self._options = options
+        self._options = msgspec.structs.replace(request.options, takes_pages=True)
         self._topics = topics
         self._parts = tuple(topic.part for topic in topics)
         #: The last state that was sent completely.

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from registry.http.api import encode_json
 from registry.http.endpoints.kv import entry_json, key_json
-from registry.http.endpoints.session import session_json
+from registry.http.endpoints.session import session_view
 from registry.http.shapes.catalog_views import check_view, instance_view
 from registry.http.ui.catalog import node_view, summary_json
 from registry.state import recent
@@ -132,7 +132,7 @@ WHOLE: Final = {
         "sessions",
         lambda _: SessionList(),
         lambda name: SessionsOfNode(node=name),
-        _lists(lambda row: row.node, session_json),
+        _lists(lambda row: row.node, session_view),
     ),
     "locks": TopicKind(
         "locks", lambda _: HeldLocks(), lambda name: HeldLocks(session=name), _show_locks

@@ -8,20 +8,11 @@ from typing import Any, Final, NotRequired, TypedDict
 import msgspec
 
 from registry.background import in_background
-from registry.http import errors, params
-from registry.http.api import (
-    ApiRequest,
-    ApiResponse,
-    HttpError,
-    Routes,
-    index_headers,
-    json_response,
-)
-from registry.http.endpoints.kv import KvEntryObject, body_within, entry_json
+from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
+from registry.http.bodies import decode_json, json_body
+from registry.http.endpoints.kv import OVER_LIMIT, KvEntryObject, body_within, entry_json
 from registry.http.operations import Answer, Refusal
-from registry.http.operations import Operation as ApiOperation
-from registry.http.options import READ, json_body
-from registry.http.origin import REASON, with_origin
+from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, REASON
 from registry.http.shapes.body_readers import (
     BodyError,
     Fields,
@@ -42,6 +33,7 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
+from registry.http.targets import parse_options, with_origin, write
 from registry.state.base import ReadResult
 from registry.state.txn import (
     OPERATIONS_MAX,
@@ -58,9 +50,12 @@ from registry.state.txn import (
     is_write,
 )
 from registry.values.catalog import Check, CheckSpec, Node, Service
-from registry.values.quote import quote
 
 routes = Routes()
+
+_UNREADABLE: Final = Refusal(400, "Failed to parse body: …")
+_TOO_MANY: Final = Refusal(413, f"{TOO_MANY} (… > …)")
+_LARGE_VALUE: Final = Refusal(413, 'Value for key "…" is too large (… > … bytes)')
 
 #: Most results to show on the event loop. A tree may have any number; more are shown in a thread.
 _ROWS_MAX = 500
@@ -139,32 +134,25 @@ class TxnObject(TypedDict):
 
 @routes.put(
     "/v1/txn",
-    ApiOperation(
-        summary="Run several operations in a transaction",
-        parameters=(*READ, REASON),
-        body=json_body(_OPERATIONS_SCHEMA),
-        answers=(
-            Answer(TxnObject, "All operations succeeded"),
-            Answer(TxnObject, "An operation failed, so nothing was changed", 409),
-        ),
-        refusals=(
-            Refusal(400, "Failed to parse body: …"),
-            Refusal(413, f"{TOO_MANY} (… > …)"),
-            Refusal(413, "Request body(… bytes) too large, max size: … bytes. See …."),
-            Refusal(413, 'Value for key "…" is too large (… > … bytes)'),
-        ),
-    ),
+    DATACENTER,
+    REASON,
+    json_body(_OPERATIONS_SCHEMA),
+    Answer(TxnObject, "All operations succeeded"),
+    Answer(TxnObject, "An operation failed, so nothing was changed", 409),
+    _UNREADABLE,
+    _TOO_MANY,
+    OVER_LIMIT,
+    _LARGE_VALUE,
+    conditional=(*BLOCKING, *CONSISTENCY),  # ignored if the transaction writes
 )
 async def run(request: ApiRequest) -> ApiResponse:
-    """Run the operations in the body. Respond with 409 and the errors if one fails."""
+    """Run several operations in a transaction."""
     operations = _operations(request, await _decoded(request))
     if any(map(is_write, operations)):
-        params.datacenter(request)
         command = with_origin(request, Txn(operations=operations))
-        outcome: TxnOutcome = errors.check(await request.agent.write(command))
+        outcome: TxnOutcome = await write(request, command)
         return await _response(outcome, lambda: _outcome_json(outcome))
-    options = params.read_options(request)
-    meta = await request.agent.read(TxnRead(operations=operations), options)
+    meta = await request.agent.read(TxnRead(operations=operations), parse_options(request))
     response = await _response(meta.value, lambda: _read_json(meta))
     # Transactions never block, so clients get no index to wait for.
     response.headers = index_headers(meta)[1:]
@@ -185,22 +173,12 @@ async def _decoded(request: ApiRequest) -> list[Any]:
     """Decode the list in the body. Raise `HttpError` 413 if it is too large, or 400."""
     limits = request.agent.config.limits
     limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
-    body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
-    if not body.strip():
-        raise _unreadable("EOF")
-    try:
-        value = params.decode_json(request, body)
-    except HttpError as problem:
-        raise _unreadable(problem.text.removeprefix("Request decode failed: ")) from None
+    value = decode_json(await body_within(request, limit, _LENGTH_LIMIT_HELP), _UNREADABLE)
     if not isinstance(value, list | None):
-        raise _unreadable("json: cannot unmarshal a value that is no list into api.TxnOps")
+        raise _UNREADABLE.error("json: cannot unmarshal a value that is no list into api.TxnOps")
     if value is not None and len(value) > OPERATIONS_MAX:
-        raise HttpError(413, f"{TOO_MANY} ({len(value)} > {OPERATIONS_MAX})")
+        raise _TOO_MANY.error(len(value), OPERATIONS_MAX)
     return value or []
-
-
-def _unreadable(reason: str) -> HttpError:
-    return HttpError(400, f"Failed to parse body: {reason}")
 
 
 def _operations(request: ApiRequest, items: Sequence[Any]) -> tuple[TxnOperation, ...]:
@@ -210,8 +188,8 @@ def _operations(request: ApiRequest, items: Sequence[Any]) -> tuple[TxnOperation
             read_fields({} if item is None else item, _OPERATION_FIELDS, "TxnOp") for item in items
         ]
     except BodyError as problem:
-        raise _unreadable(str(problem)) from None
-    kinds = ("kv", "node", "service", "check")
+        raise _UNREADABLE.error(str(problem)) from None
+    kinds = _OPERATION_FIELDS.keys()  # of several in one entry, the first counts
     found = (next((each[kind] for kind in kinds if kind in each), None) for each in given)
     return tuple(_completed(request, operation) for operation in found if operation is not None)
 
@@ -221,14 +199,13 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
     replace = msgspec.structs.replace
     if isinstance(operation, NodeOperation):
         node = operation.node
-        datacenter = node.datacenter or request.query.get("dc") or request.agent.datacenter
+        datacenter = node.datacenter or request.agent.datacenter
         return replace(operation, node=replace(node, datacenter=datacenter))
     if not isinstance(operation, KvOperation):
         return operation
     size, limit = len(operation.value), request.agent.config.limits.kv_max_value_size
     if size > limit:
-        sizes = f"({size} > {limit} bytes)"
-        raise HttpError(413, f"Value for key {quote(operation.key)} is too large {sizes}")
+        raise _LARGE_VALUE.error(operation.key, size, limit)
     if operation.verb == "get-or-empty":
         return replace(operation, verb="get", or_empty=True)
     return operation

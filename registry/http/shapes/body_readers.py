@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from registry.http.api import ApiRequest, HttpError
-from registry.http.operations import DURATION
-from registry.http.params import decode_json
+from registry.http.api import ApiRequest
+from registry.http.bodies import UNDECODABLE, read_json
+from registry.http.operations import DURATION, Refusal
 from registry.state.base import Command
 from registry.values.absent_features import absence_reason, is_absent
 from registry.values.api_names import spelled
@@ -69,7 +69,7 @@ def object_schema(table: Fields) -> dict[str, Any]:
     return {"type": "object", "properties": members, "additionalProperties": False}
 
 
-def _kind(value: Any) -> str:
+def json_kind(value: Any) -> str:
     kinds = ((bool, "bool"), ((int, float), "number"), (str, "string"), (list, "array"))
     return next((name for types, name in kinds if isinstance(value, types)), "object")
 
@@ -77,7 +77,7 @@ def _kind(value: Any) -> str:
 def mismatch(value: Any, path: str, wanted: str) -> BodyError:
     """Return the error for a value of the wrong type."""
     return BodyError(
-        f"json: cannot unmarshal {_kind(value)} into Go struct field {path} of type {wanted}"
+        f"json: cannot unmarshal {json_kind(value)} into Go struct field {path} of type {wanted}"
     )
 
 
@@ -239,7 +239,7 @@ def _reader_of(hint: Any) -> JsonReader:
 def read_fields(value: Any, table: Fields, path: str, *, lenient: bool = False) -> dict[str, Any]:
     """Return the fields of a JSON object by our names, without null fields. Raise `BodyError`."""
     if not isinstance(value, dict):
-        raise BodyError(f"json: cannot unmarshal {_kind(value)} into Go value of type {path}")
+        raise BodyError(f"json: cannot unmarshal {json_kind(value)} into Go value of type {path}")
     found: dict[str, Any] = {}
     for key, item in value.items():
         field = table.get(key.lower())
@@ -252,13 +252,11 @@ def read_fields(value: Any, table: Fields, path: str, *, lenient: bool = False) 
     return found
 
 
-async def read_body(request: ApiRequest, table: Fields, path: str) -> dict[str, Any]:
-    """Return the fields of the request's body. Raise `HttpError` 400 if it does not match."""
-    body = await request.body()
-    value = decode_json(request, body)
-    if value is None and not body.strip():
-        raise HttpError(400, "Request decode failed: EOF")
+async def read_body(
+    request: ApiRequest, table: Fields, path: str, invalid: Refusal = UNDECODABLE
+) -> dict[str, Any]:
+    """Return the fields of the request's body. Raise `invalid` if it does not match."""
     try:
-        return read_fields({} if value is None else value, table, path)
+        return read_fields(await read_json(request, invalid), table, path)
     except BodyError as problem:
-        raise HttpError(400, f"Request decode failed: {problem}") from None
+        raise invalid.error(problem) from None

@@ -13,14 +13,10 @@ from typing import Final, Literal, TypedDict
 
 from registry.agent.local.maintenance import maintenance_check, maintenance_id
 from registry.errors import NotFound
-from registry.http import errors
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
-from registry.http.endpoints.agent_maintenance import wants_enabled
-from registry.http.operations import Operation, Parameter, Refusal
-from registry.http.options import DATACENTER, ENABLE, shows
-from registry.http.origin import REASON, with_origin
-from registry.http.params import datacenter, refuse_namespace
-from registry.http.reads import valid_text
+from registry.http.operations import Answer, Parameter, Refusal
+from registry.http.params import DATACENTER, ENABLE, REASON
+from registry.http.targets import with_origin, write
 from registry.state.base import Command, ReadOptions
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.health import NodeHealth, NodeOverview
@@ -44,8 +40,8 @@ DONE_S: Final = 3.0
 _NODE: Final = Parameter(
     "node",
     "The name of the node.",
-    required=True,
-    refusals=(Refusal(400, "Missing node name"), Refusal(404, "there is no node …")),
+    missing=Refusal(400, "Missing node name"),
+    refusals=(Refusal(404, "there is no node …"),),
 )
 _SERVICE: Final = Parameter(
     "service",
@@ -73,19 +69,14 @@ class MaintenanceObject(TypedDict):
     Note: str
 
 
-@routes.get(
-    "/v1/internal/ui/origins",
-    Operation(
-        summary="Return where the services of a node were registered",
-        about="By service id: `file` with its path, `http` with the address of the client that "
-        "registered it with the node's agent unless that was on the same machine, or `catalog`. "
-        "Services on agents of earlier versions are missing. A new service may appear "
-        "a minute later.",
-        parameters=(DATACENTER, _NODE),
-        answers=shows(dict[str, OriginObject]),
-    ),
-)
+@routes.get("/v1/internal/ui/origins", DATACENTER, _NODE, Answer(dict[str, OriginObject]))
 async def origins(request: ApiRequest) -> ApiResponse:
+    """Return where the services of a node were registered.
+
+    By service id: `file` with its path, `http` with the address of the client that registered it
+    with the node's agent unless that was on the same machine, or `catalog`. Services on agents of
+    earlier versions are missing. A new service may appear a minute later.
+    """
     target = await _find_target(request)
     return json_response(
         {
@@ -98,16 +89,20 @@ async def origins(request: ApiRequest) -> ApiResponse:
 
 @routes.put(
     "/v1/internal/ui/remove",
-    Operation(
-        summary="Remove a service instance or a node permanently",
-        about="An instance leaves the catalog at once, and the agent that it was registered with "
-        "deregisters it. `Note` says if something remains to be done.",
-        parameters=(DATACENTER, _NODE, _SERVICE, REASON),
-        answers=shows(RemovedObject),
-        refusals=(_TOO_OLD, Refusal(409, "the agent of … is running…")),
-    ),
+    DATACENTER,
+    _NODE,
+    _SERVICE,
+    REASON,
+    Answer(RemovedObject),
+    _TOO_OLD,
+    Refusal(409, "the agent of … is running…"),
 )
 async def remove(request: ApiRequest) -> ApiResponse:
+    """Remove a service instance or a node permanently.
+
+    An instance leaves the catalog at once, and the agent that it was registered with deregisters
+    it. `Note` says if something remains to be done.
+    """
     target = await _find_target(request)
     service_id = target.wanted_service(request)
     if not service_id:
@@ -125,17 +120,21 @@ async def remove(request: ApiRequest) -> ApiResponse:
 
 @routes.put(
     "/v1/internal/ui/maintenance",
-    Operation(
-        summary="Switch maintenance mode of a service instance or a node on or off",
-        about="Works for the nodes of all agents. The checks show `reason`. `Note` says if the "
-        "agent has not done it yet.",
-        parameters=(DATACENTER, _NODE, _SERVICE, ENABLE, REASON),
-        answers=shows(MaintenanceObject),
-        refusals=(_TOO_OLD,),
-    ),
+    DATACENTER,
+    _NODE,
+    _SERVICE,
+    ENABLE,
+    REASON,
+    Answer(MaintenanceObject),
+    _TOO_OLD,
 )
 async def maintenance(request: ApiRequest) -> ApiResponse:
-    enabled, reason = wants_enabled(request), request.query.get("reason")
+    """Switch maintenance mode of a service instance or a node on or off.
+
+    Works for the nodes of all agents. The checks show `reason`. `Note` says if the agent has not
+    done it yet.
+    """
+    enabled, reason = bool(ENABLE.of(request)), REASON.text_of(request)
     target = await _find_target(request)
     service_id = target.wanted_service(request)
     if target.agent is None:
@@ -165,7 +164,7 @@ class _Target:
 
     def wanted_service(self, request: ApiRequest) -> str:
         """Return `?service=`. Raise `HttpError` if the instance is missing or protected."""
-        service_id = valid_text(request.query.get("service"))
+        service_id = _SERVICE.text_of(request)
         if service_id and all(service.id != service_id for service in self.node.services):
             raise HttpError(404, f"there is no service with the id {service_id} on {self.name}")
         if service_id == SERVERS_SERVICE_ID and self.agent is not None:
@@ -175,11 +174,8 @@ class _Target:
 
 async def _find_target(request: ApiRequest) -> _Target:
     """Read the node that the request names. Raise `HttpError` if it does not exist."""
-    refuse_namespace(request)
-    options = ReadOptions(datacenter=datacenter(request))
-    name = valid_text(request.query.get("node"))
-    if not name:
-        raise HttpError(400, "Missing node name")
+    options = request.options
+    name = _NODE.of(request)
     found = await request.agent.read(NodeHealth(node=name), options)
     if not found.value:
         raise HttpError(404, f"there is no node {name}")
@@ -188,7 +184,7 @@ async def _find_target(request: ApiRequest) -> _Target:
 
 
 async def _write(request: ApiRequest, command: Command) -> int:
-    result: int = errors.check(await request.agent.write(with_origin(request, command)))
+    result: int = await write(request, with_origin(request, command))
     return result
 
 

@@ -12,15 +12,15 @@ from registry.http.api import (
     ApiRequest,
     ApiResponse,
     HttpError,
+    ReadResponse,
     Routes,
     encode_json,
     index_headers,
 )
 from registry.http.endpoints.catalog import GATEWAY, NODE_NAME
-from registry.http.operations import Operation, Refusal
-from registry.http.options import FILTER, READ, reads
-from registry.http.params import read_response
-from registry.http.reads import answer, apply_filter, ask, ask_filtered, required_argument
+from registry.http.operations import INDEX_HEADERS, Answer, Refusal
+from registry.http.params import FILTER, READ
+from registry.http.reads import answer, apply_filter, ask, ask_filtered, read_response
 from registry.http.shapes.catalog_views import (
     CheckView,
     InstanceView,
@@ -64,6 +64,9 @@ class SummaryObject(TypedDict):
     GatewayConfig: dict[str, str]
 
 
+_SUMMARIES = Answer(list[SummaryObject], headers=INDEX_HEADERS)
+
+
 def node_view(found: NodeOverview) -> UiNodeView:
     node = found.node
     return UiNodeView(
@@ -77,46 +80,26 @@ def node_view(found: NodeOverview) -> UiNodeView:
     )
 
 
-@routes.get(
-    "/v1/internal/ui/nodes",
-    Operation(
-        summary="List the nodes with their services and checks",
-        parameters=(*READ, FILTER),
-        answers=reads(list[UiNodeView]),
-    ),
-)
-async def nodes(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/internal/ui/nodes", *READ, FILTER)
+async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
+    """List the nodes with their services and checks."""
     return await answer(request, NodeHealth(), node_view, UiNodeView)
 
 
-@routes.get(
-    "/v1/internal/ui/node/",
-    Operation(
-        summary="Show a node with its services and checks",
-        path=(NODE_NAME,),
-        parameters=READ,
-        answers=reads(UiNodeView),
-        refusals=(Refusal(404),),
-    ),
-)
-async def node(request: ApiRequest) -> ApiResponse:
-    query = NodeHealth(node=required_argument(request, "Missing node name"))
+@routes.get("/v1/internal/ui/node/", NODE_NAME, *READ, Refusal(404))
+async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
+    """Show a node with its services and checks."""
+    query = NodeHealth(node=NODE_NAME.of(request))
     meta = await ask(request, query)
     if not meta.value:
         raise HttpError(404, "", tuple(index_headers(meta)))
     return read_response(request, query, meta, node_view(meta.value[0]))
 
 
-@routes.get(
-    "/v1/internal/ui/services",
-    Operation(
-        summary="Summarize the services",
-        parameters=(*READ, FILTER),
-        answers=reads(list[SummaryObject]),
-    ),
-)
+@routes.get("/v1/internal/ui/services", *READ, FILTER, _SUMMARIES)
 async def services(request: ApiRequest) -> ApiResponse:
-    if "filter" not in request.query:
+    """Summarize the services."""
+    if not FILTER.is_in(request):
         all_services = SumUpServices()
         meta = await ask(request, all_services, takes_pages=True)
         return read_response(request, all_services, meta, await _shown(meta, iter))
@@ -129,18 +112,10 @@ async def services(request: ApiRequest) -> ApiResponse:
     return read_response(request, query, meta, await _shown(meta, sum_up_kept))
 
 
-@routes.get(
-    "/v1/internal/ui/gateway-services-nodes/",
-    Operation(
-        summary="Summarize the services behind a gateway",
-        path=(GATEWAY,),
-        parameters=READ,
-        answers=reads(list[SummaryObject]),
-    ),
-)
+@routes.get("/v1/internal/ui/gateway-services-nodes/", GATEWAY, *READ, _SUMMARIES)
 async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
     """Summarize the services behind a gateway."""
-    query = GatewayHealth(gateway=required_argument(request, "Missing gateway name"))
+    query = GatewayHealth(gateway=GATEWAY.of(request))
     meta = await ask(request, query, takes_pages=True)
     return read_response(request, query, meta, await _shown(meta, sum_up))
 

@@ -7,20 +7,20 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import Operation, Parameter
-from registry.http.options import DATACENTER, READ, reads, shows
-from registry.http.params import datacenter, read_response
-from registry.http.reads import ask
+from registry.http.operations import Answer, Parameter
+from registry.http.params import DATACENTER, READ
+from registry.http.reads import ask, read_response
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
-from registry.state.base import ReadOptions
 from registry.state.catalog.flapping import FlappingCheck, FlappingChecks
 from registry.state.locks import LockWaits
 from registry.state.times import ChangeTimes
 
 routes = Routes()
+
+_SESSION = Parameter("session", "The ID of the session.")
 
 
 class FlappingObject(TypedDict):
@@ -62,58 +62,42 @@ class ClusterObject(TypedDict):
     Servers: list[ServerObject]
 
 
-@routes.get(
-    "/v1/internal/ui/times",
-    Operation(
-        summary="Return when changes were made",
-        about="Pairs of an index and a time in milliseconds since 1970, ascending by index. A "
-        "change with some `ModifyIndex` was made at the time of the last pair whose index is not "
-        "greater. The error is some seconds, or 2% of the time since then. The times of older "
-        "changes are unknown.",
-        parameters=READ,
-        answers=reads(list[list[int]]),
-    ),
-)
-async def times(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/internal/ui/times", *READ)
+async def times(request: ApiRequest) -> ReadResponse[list[list[int]]]:
+    """Return when changes were made.
+
+    Pairs of an index and a time in milliseconds since 1970, ascending by index. A change with some
+    `ModifyIndex` was made at the time of the last pair whose index is not greater. The error is
+    some seconds, or 2% of the time since then. The times of older changes are unknown.
+    """
     query = ChangeTimes()
     meta = await ask(request, query, at_once=True)
     return read_response(request, query, meta, meta.value)
 
 
-@routes.get(
-    "/v1/internal/ui/lock-waits",
-    Operation(
-        summary="Count the requests that wait for changes of a session's locked keys",
-        about="Clients wait for a lock with blocking reads of its key, and holders notice its loss "
-        "in the same way. Keys that no request waits for are left out.",
-        parameters=(DATACENTER, Parameter("session", "The ID of the session.")),
-        answers=shows(list[WaitObject]),
-    ),
-)
+@routes.get("/v1/internal/ui/lock-waits", DATACENTER, _SESSION, Answer(list[WaitObject]))
 async def lock_waits(request: ApiRequest) -> ApiResponse:
-    options = ReadOptions(datacenter=datacenter(request))  # first: it may replace the agent
-    found = await request.agent.read(LockWaits(session=request.query.get("session")), options)
+    """Count the requests that wait for changes of a session's locked keys.
+
+    Clients wait for a lock with blocking reads of its key, and holders notice its loss in the same
+    way. Keys that no request waits for are left out.
+    """
+    found = await request.agent.read(LockWaits(session=_SESSION.of(request)), request.options)
     return json_response(
         [{"Key": msgspec.Raw(key_json(key)), "Count": count} for key, count in found.value]
     )
 
 
-@routes.get(
-    "/v1/internal/ui/overview",
-    Operation(
-        summary="List problems that no other page shows",
-        about="`Flapping`: checks whose status has changed four times or more in the last ten "
-        "minutes, as far as the leader remembers. `WaitsForRestart`: settings that have "
-        "changed in this agent's configuration files since it started, and that need a "
-        "restart.",
-        parameters=(DATACENTER,),
-        answers=shows(OverviewObject),
-    ),
-)
+@routes.get("/v1/internal/ui/overview", DATACENTER, Answer(OverviewObject))
 async def overview(request: ApiRequest) -> ApiResponse:
-    options = ReadOptions(datacenter=datacenter(request))
+    """List problems that no other page shows.
+
+    `Flapping`: checks whose status has changed four times or more in the last ten minutes, as far
+    as the leader remembers. `WaitsForRestart`: settings that have changed in this agent's
+    configuration files since it started, and that need a restart.
+    """
     query = FlappingChecks(now_ms=time.time_ns() // 1_000_000)
-    found = await request.agent.read(query, options)
+    found = await request.agent.read(query, request.options)
     flapping = [_flapping(check) for check in found.value]
     waiting = request.agent.pending_restart
     return json_response({"Flapping": flapping, "WaitsForRestart": waiting})
@@ -130,20 +114,14 @@ def _flapping(check: FlappingCheck) -> dict[str, Any]:
     }
 
 
-@routes.get(
-    "/v1/internal/ui/cluster",
-    Operation(
-        summary="Return how far each server has replicated the log",
-        about="As the leader knows it. `CommitIndex` is the last committed entry that a server "
-        "has, `AppliedIndex` the last one in its state, and `LagEntries` the number of "
-        "committed entries that it lacks. `LastContactMs` is how long its response is "
-        "overdue, -1 if there was none.",
-        parameters=(DATACENTER,),
-        answers=shows(ClusterObject),
-    ),
-)
+@routes.get("/v1/internal/ui/cluster", DATACENTER, Answer(ClusterObject))
 async def cluster(request: ApiRequest) -> ApiResponse:
-    datacenter(request)
+    """Return how far each server has replicated the log.
+
+    As the leader knows it. `CommitIndex` is the last committed entry that a server has,
+    `AppliedIndex` the last one in its state, and `LagEntries` the number of committed entries that
+    it lacks. `LastContactMs` is how long its response is overdue, -1 if there was none.
+    """
     report = await request.agent.backend.ask(AutopilotCall())
     return json_response(
         {

@@ -17,8 +17,7 @@ from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import RegistryError
 from registry.hooks import PanelRequest
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
-from registry.http.operations import Operation
-from registry.http.options import shows
+from registry.http.operations import Answer
 from registry.http.pipeline import HTML_TYPE
 from registry.http.ui import panel_page
 from registry.http.ui.panel_page import PanelInfo
@@ -41,15 +40,12 @@ class PanelObject(TypedDict):
     HeightPx: int
 
 
-@routes.get(
-    "/v1/internal/ui/panels",
-    Operation(
-        summary="List the panels that plugins add to the web UI",
-        about="Empty if this agent does not serve the UI.",
-        answers=shows(list[PanelObject]),
-    ),
-)
+@routes.get("/v1/internal/ui/panels", Answer(list[PanelObject]))
 async def panels(request: ApiRequest) -> ApiResponse:
+    """List the panels that plugins add to the web UI.
+
+    Empty if this agent does not serve the UI.
+    """
     found = _panels(request.agent) if serves_ui(request.agent.config) else ()
     listed: list[PanelObject] = [
         {

@@ -6,12 +6,11 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
+from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import Operation, Parameter, Refusal
-from registry.http.options import READ, reads
-from registry.http.params import parse_uint, read_response
-from registry.http.reads import ask
+from registry.http.operations import Parameter, Parsed, Refusal, one_of
+from registry.http.params import READ, parse_uint
+from registry.http.reads import ask, read_response
 from registry.state.search import KvSearch, SearchHits
 
 routes = Routes()
@@ -31,57 +30,48 @@ class FoundObject(TypedDict):
     More: bool
 
 
-@routes.get(
-    "/v1/internal/ui/search",
-    Operation(
-        summary="Search the names and values of keys",
-        about="Case does not matter. Names come first, then values. A key comes once, with the "
-        "text around the first hit in its value, if there is one.",
-        parameters=(
-            *READ,
-            Parameter("text", "The text to find. An empty text finds nothing."),
-            Parameter("prefix", "Search only keys with this prefix."),
-            Parameter(
-                "in",
-                "Search names, values or both.",
-                {"type": "string", "enum": list(PLACES)},
-                refusals=(Refusal(400, "Invalid value for in: …"),),
-            ),
-            Parameter(
-                "limit",
-                f"Most keys to return, by default {_HITS}.",
-                {"type": "integer", "minimum": 1, "maximum": HITS_MAX},
-                refusals=(Refusal(400, "Invalid limit: …"),),
-            ),
-        ),
-        answers=reads(FoundObject),
-    ),
+def _parse_limit(text: str) -> int:
+    if not 1 <= (limit := parse_uint(text)) <= HITS_MAX:
+        raise ValueError("out of range")
+    return limit
+
+
+_BAD_PLACE = Refusal(400, f"Invalid value for in: it has to be {', '.join(PLACES)}")
+_TEXT = Parameter("text", "The text to find. An empty text finds nothing.")
+_PREFIX = Parameter("prefix", "Search only keys with this prefix.")
+_IN = Parameter("in", "Search names, values or both.", one_of(*PLACES), refusals=(_BAD_PLACE,))
+_LIMIT = Parsed(
+    "limit",
+    f"Most keys to return, by default {_HITS}.",
+    {"type": "integer", "minimum": 1, "maximum": HITS_MAX},
+    parse=_parse_limit,
+    invalid=Refusal(400, f"Invalid limit: it has to be between 1 and {HITS_MAX}"),
 )
-async def search(request: ApiRequest) -> ApiResponse:
-    place = request.query.get("in") or "all"
+
+
+@routes.get("/v1/internal/ui/search", *READ, _TEXT, _PREFIX, _IN, _LIMIT)
+async def search(request: ApiRequest) -> ReadResponse[FoundObject]:
+    """Search the names and values of keys.
+
+    Case does not matter. Names come first, then values. A key comes once, with the text around the
+    first hit in its value, if there is one.
+    """
+    place = _IN.of(request) or "all"
     if place not in PLACES:
-        raise HttpError(400, f"Invalid value for in: it has to be {', '.join(PLACES)}")
+        raise _BAD_PLACE.error()
     query = KvSearch(
-        text=request.query.get("text"),
-        prefix=request.query.get_bytes("prefix"),
+        text=_TEXT.of(request),
+        prefix=_PREFIX.bytes_of(request),
         in_names=place != "values",
         in_values=place != "names",
-        limit=_limit(request.query.get("limit")),
+        limit=_LIMIT.of(request) or _HITS,
     )
     meta = await ask(request, query)
     return read_response(request, query, meta, _shown(meta.value))
 
 
-def _limit(text: str) -> int:
-    try:
-        limit = parse_uint(text or str(_HITS))
-    except ValueError:
-        limit = 0
-    if not 1 <= limit <= HITS_MAX:
-        raise HttpError(400, f"Invalid limit: it has to be between 1 and {HITS_MAX}")
-    return limit
-
-
-def _shown(found: SearchHits) -> dict[str, Any]:
-    hits = [{"Key": msgspec.Raw(key_json(hit.key)), "Excerpt": hit.excerpt} for hit in found.hits]
+def _shown(found: SearchHits) -> FoundObject:
+    hits: list[Any] = [
+        {"Key": msgspec.Raw(key_json(hit.key)), "Excerpt": hit.excerpt} for hit in found.hits
+    ]
     return {"Found": hits, "More": found.more}

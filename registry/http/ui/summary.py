@@ -8,10 +8,8 @@ import msgspec
 
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import Operation
-from registry.http.options import DATACENTER, shows
-from registry.http.params import datacenter
-from registry.state.base import ReadOptions
+from registry.http.operations import Answer
+from registry.http.params import DATACENTER
 from registry.state.catalog.queries import CountUsage
 from registry.state.key_listings import COUNTED_MAX, KvCount
 from registry.state.recent import LastChange, LastChanges
@@ -40,17 +38,13 @@ class TotalsObject(TypedDict):
     Changes: list[ChangeObject]
 
 
-@routes.get(
-    "/v1/internal/ui/summary",
-    Operation(
-        summary="Return totals and the latest changes",
-        about="Shows changes since the responding server started.",
-        parameters=(DATACENTER,),
-        answers=shows(TotalsObject),
-    ),
-)
+@routes.get("/v1/internal/ui/summary", DATACENTER, Answer(TotalsObject))
 async def summary(request: ApiRequest) -> ApiResponse:
-    options = ReadOptions(datacenter=datacenter(request))
+    """Return totals and the latest changes.
+
+    Shows changes since the responding server started.
+    """
+    options = request.options
     read = request.agent.read
     usage = (await read(CountUsage(), options)).value
     keys = (await read(KvCount(), options)).value

@@ -20,9 +20,9 @@ from registry.agent.server_or_client import ClientRole, ServerRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig, LimitsConfig, Performance, Telemetry, UnixSockets
 from registry.errors import NoLeader, Overloaded
-from registry.http import params
-from registry.http.api import ApiRequest
+from registry.http.api import ApiRequest, Parameters
 from registry.http.listening import HttpAddress, open_socket
+from registry.http.targets import parse_options
 from registry.server.rpc.calls import FactsCall
 from registry.testing.serving import make_facade
 
@@ -167,6 +167,7 @@ def test_the_time_limit_of_a_blocking_read(query: dict[str, str], wait_ms: int) 
     async def no_body(limit: int | None) -> bytes:
         return b""
 
-    request = ApiRequest(facade, "GET", "/v1/kv/a", "", query, {}, no_body)
-    found = params.read_options(request).wait_ms
+    given = Parameters([(name, value.encode()) for name, value in query.items()])
+    request = ApiRequest(facade, "GET", "/v1/kv/a", "", given, {}, no_body)
+    found = parse_options(request).wait_ms
     assert wait_ms <= found <= wait_ms * 17 / 16 + 1

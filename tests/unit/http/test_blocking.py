@@ -16,7 +16,7 @@ from typing import NamedTuple
 import pytest
 
 from registry.http.app import FAMILIES
-from registry.http.options import INDEX
+from registry.http.params import INDEX
 from registry.http.routing import Router
 from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 from urllib.parse import quote
 
@@ -15,7 +17,7 @@ from openapi_spec_validator import validate
 
 import registry.http
 from registry.hooks import HttpRoute
-from registry.http import openapi, params
+from registry.http import openapi, pipeline
 from registry.http.api import ApiRequest, ApiResponse, Parameters, Routes, text_response
 from registry.http.app import FAMILIES
 from registry.http.operations import Operation, Parameter, Refusal, matches
@@ -257,7 +259,7 @@ async def test_every_parameter_read_by_a_handler_is_declared(
         made.append(Recording([(name, value.encode()) for name, _, value in pairs]))
         return made[-1]
 
-    monkeypatch.setattr(params, "parse_query", parse)
+    monkeypatch.setattr(pipeline, "parse_query", parse)
     await handlers.request("PUT", "/v1/kv/x", b"y")
     for method, operation in DOCUMENT["paths"][path].items():
         declared = set(parameters_of(operation))
@@ -272,28 +274,40 @@ async def test_every_parameter_read_by_a_handler_is_declared(
             assert recorded.asked - declared <= RIM, f"{method} {url}?{query}"
 
 
-def names_in(source: str) -> Iterator[str]:
-    """Yield the names that code reads from query parameters as literals."""
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
-            of_query = ast.unparse(node.func.value).endswith("query")
-            arguments = node.args[:1] if of_query and node.func.attr.startswith("get") else []
-        elif isinstance(node, ast.Compare) and ast.unparse(node.comparators[0]).endswith("query"):
-            arguments = [node.left]
-        else:
-            continue
-        for argument in arguments:
-            if isinstance(argument, ast.Constant) and isinstance(argument.value, str):
-                yield argument.value
+def test_no_handler_reads_a_parameter_by_name() -> None:
+    root = Path(registry.http.__file__).parent
+    for path in [*root.glob("endpoints/*.py"), *root.glob("ui/*.py"), root / "reads.py"]:
+        assert not re.search(r"request\.query(?!\.pairs\(\))", path.read_text()), path
 
 
-def test_every_parameter_name_in_the_sources_is_declared() -> None:
-    declared = {one["name"] for one in DOCUMENT["components"]["parameters"].values()}
-    sources = Path(registry.http.__file__).parent.rglob("*.py")
-    asked = {name for path in sources for name in names_in(path.read_text())}
-    assert len(asked) > 25
-    # The pages of panels are not part of the API.
-    assert asked - declared == {"token", "theme"}
+def parameters_used(function: Any, seen: set[Any]) -> Iterator[Parameter]:
+    """Yield the query parameters in any branch of a function, and of its module's helpers."""
+    seen.add(function)
+    (definition,) = ast.parse(dedent(inspect.getsource(function))).body
+    nodes = (node for statement in definition.body for node in ast.walk(statement))
+    names = {node.id for node in nodes if isinstance(node, ast.Name)}
+    for name in names - set(function.__code__.co_varnames):
+        value = function.__globals__.get(name)
+        if isinstance(value, Parameter) and value.place == "query":
+            yield value
+        elif (
+            inspect.isfunction(value)
+            and value not in seen
+            and value.__module__ == function.__module__
+        ):
+            yield from parameters_used(value, seen)
+
+
+def test_every_parameter_in_the_source_of_a_handler_is_declared() -> None:
+    all_used = set()
+    for endpoint in ENDPOINTS:
+        for method, handler in endpoint.handlers.items():
+            operations = endpoint.operations[method]
+            declared = {each.name for form in operations for each in form.all_parameters()}
+            used = {each.name for each in parameters_used(inspect.unwrap(handler), set())}
+            assert used <= declared, f"{method} {endpoint.pattern}"
+            all_used |= used
+    assert len(all_used) > 25
 
 
 def test_the_agent_s_own_member_has_the_name_that_the_answer_uses() -> None:

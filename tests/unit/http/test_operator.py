@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from registry.http.endpoints import operator
+from registry.http.endpoints import autopilot, operator
 from registry.server.rpc.calls import FactsCall, ServerFacts
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
@@ -25,7 +25,7 @@ def one_server() -> InstantBackend:
 
 @pytest.fixture
 def api() -> Handlers:
-    return Handlers(make_facade(backend=one_server()), operator.routes)
+    return Handlers(make_facade(backend=one_server()), operator.routes, autopilot.routes)
 
 
 @pytest.mark.parametrize(

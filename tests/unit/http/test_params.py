@@ -8,11 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.config.values import AgentConfig
-from registry.http import params
-from registry.http.api import ApiRequest, HttpError
-from registry.http.cache_control import CacheControl
-from registry.http.errors import check
+from registry.http.api import ApiRequest, HttpError, parse_query
+from registry.http.bodies import decode_json
+from registry.http.caching import AnswerCache, CacheControl
+from registry.http.errors import accepted
 from registry.http.formatting import accepts_gzip, compress
+from registry.http.operations import Operation
+from registry.http.params import READ
+from registry.http.targets import resolve, validate_datacenter
 from registry.state.base import ReadOptions, Refused
 from registry.testing.serving import make_facade
 
@@ -27,7 +30,13 @@ def request(
 
     given_headers = {name.replace("_", "-"): value for name, value in headers.items()}
     facade = make_facade(config=config)
-    return ApiRequest(facade, "GET", path, "", params.parse_query(query), given_headers, no_body)
+    return ApiRequest(facade, "GET", path, "", parse_query(query), given_headers, no_body)
+
+
+def read_options(request: ApiRequest) -> ReadOptions:
+    resolved = resolve(request, (Operation(summary="Read", parameters=READ),), AnswerCache())
+    validate_datacenter(resolved)
+    return resolved.options
 
 
 @pytest.mark.parametrize(
@@ -45,11 +54,11 @@ def request(
     ],
 )
 def test_query_strings(raw: bytes, pairs: list[tuple[str, str]]) -> None:
-    assert params.parse_query(raw).pairs() == pairs
+    assert parse_query(raw).pairs() == pairs
 
 
 def test_a_parameter_keeps_its_original_bytes() -> None:
-    query = params.parse_query(b"a=%ff+b&a=c")
+    query = parse_query(b"a=%ff+b&a=c")
     assert query.get_bytes("a") == b"\xff b"
     assert query.get_bytes("b") == b""
 
@@ -57,7 +66,7 @@ def test_a_parameter_keeps_its_original_bytes() -> None:
 @pytest.mark.parametrize("raw", [b"a=%", b"a=%1", b"%zz=1", b"a=%g0"])
 def test_query_strings_with_invalid_escapes(raw: bytes) -> None:
     with pytest.raises(ValueError, match="invalid URL escape"):
-        params.parse_query(raw)
+        parse_query(raw)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +84,7 @@ def test_query_strings_with_invalid_escapes(raw: bytes) -> None:
 )
 def test_consistency(query: bytes, path: str, options: dict[str, Any]) -> None:
     expected = ReadOptions(datacenter="dc1", **options)
-    assert params.read_options(request(query, path)) == expected
+    assert read_options(request(query, path)) == expected
 
 
 @pytest.mark.parametrize(
@@ -90,7 +99,7 @@ def test_consistency(query: bytes, path: str, options: dict[str, Any]) -> None:
 )
 def test_discovery_may_be_stale_by_configuration(query: bytes, path: str, mode: str) -> None:
     config = AgentConfig(discovery_max_stale_ns=3 * SECOND)
-    options = params.read_options(request(query, path, config))
+    options = read_options(request(query, path, config))
     assert options.mode == mode
     assert options.max_stale_ms == (3000 if mode == "stale" else None)
 
@@ -136,7 +145,7 @@ def test_invalid_read_options(
     query: bytes, headers: dict[str, str], status: int, text: str
 ) -> None:
     with pytest.raises(HttpError) as caught:
-        params.read_options(request(query, config=None, **headers))
+        read_options(request(query, config=None, **headers))
     assert (caught.value.status, caught.value.text) == (status, text)
 
 
@@ -151,15 +160,15 @@ def test_invalid_read_options(
     ],
 )
 def test_waits_have_default_maximum_and_jitter(query: bytes, wait_s: float) -> None:
-    waits = {params.read_options(request(query)).wait_ms for _ in range(200)}
+    waits = {read_options(request(query)).wait_ms for _ in range(200)}
     assert min(waits) >= wait_s * 1000
     assert max(waits) <= wait_s * 1000 * 17 / 16 + 1
     assert len(waits) > 1
 
 
 def test_a_read_without_an_index_never_blocks() -> None:
-    assert params.read_options(request(b"wait=10s")).wait_ms == 0
-    assert params.read_options(request(b"index=0&wait=10s")).wait_ms == 0
+    assert read_options(request(b"wait=10s")).wait_ms == 0
+    assert read_options(request(b"index=0&wait=10s")).wait_ms == 0
 
 
 @pytest.mark.parametrize(
@@ -179,8 +188,6 @@ def test_cache_control(header: str, expected: CacheControl) -> None:
 @pytest.mark.parametrize(
     ("body", "value"),
     [
-        (b"", None),
-        (b" \n", None),
         (b"null", None),
         (b'{"a": 1, "a": 2}', {"a": 2}),
         (b"{} trailing", {}),
@@ -191,15 +198,15 @@ def test_cache_control(header: str, expected: CacheControl) -> None:
     ],
 )
 def test_bodies(body: bytes, value: Any) -> None:
-    assert params.decode_json(request(), body) == value
+    assert decode_json(body) == value
 
 
 @pytest.mark.parametrize(
-    "body", [b"{", b"x", b"{'a': 1}", b"[1,]", b"NaN", b"Infinity", b"[" * 100_000]
+    "body", [b"", b" \n", b"{", b"x", b"{'a': 1}", b"[1,]", b"NaN", b"Infinity", b"[" * 100_000]
 )
 def test_invalid_json_bodies(body: bytes) -> None:
     with pytest.raises(HttpError, match=r"^Request decode failed: .+") as caught:
-        params.decode_json(request(), body)
+        decode_json(body)
     assert caught.value.status == 400
 
 
@@ -210,7 +217,7 @@ def test_invalid_json_bodies(body: bytes) -> None:
     )
 )
 def test_any_json_value_is_decoded(value: Any) -> None:
-    assert params.decode_json(request(), json.dumps(value).encode() + b" x") == json.loads(
+    assert decode_json(json.dumps(value).encode() + b" x") == json.loads(
         json.dumps(value).encode("utf-8", "replace")
     )
 
@@ -228,7 +235,7 @@ def test_equal_responses_are_compressed_to_equal_bytes() -> None:
     ("kind", "status"), [("invalid", 500), ("bad-request", 400), ("not-found", 404)]
 )
 def test_rejected_commands_raise_http_error(kind: str, status: int) -> None:
-    assert check(True) is True
+    assert accepted(True) is True
     with pytest.raises(HttpError) as caught:
-        check(Refused("why", kind))
+        accepted(Refused("why", kind))
     assert (caught.value.status, caught.value.text) == (status, "why")

@@ -8,12 +8,12 @@ from typing import Any
 
 from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
-from registry.http.api import ApiRequest, ApiResponse, json_response
-from registry.http.origin import with_origin
-from registry.http.params import parse_query
+from registry.http.api import ApiRequest, ApiResponse, json_response, parse_query
+from registry.http.caching import AnswerCache
 from registry.http.plugin_routes import add_plugin_routes
 from registry.http.queries import KvGet, read_options
 from registry.http.routing import Router
+from registry.http.targets import resolve, with_origin
 from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.serving import NoDatacenters, make_facade
@@ -58,6 +58,7 @@ async def ask(facade: AgentFacade, query: bytes = b"") -> ApiResponse:
         read_body=read_own_body,
         client=("192.0.2.1", 1),
     )
+    request = resolve(request, endpoint.operations["GET"], AnswerCache())
     try:
         return await endpoint.handlers["GET"](request)
     finally:

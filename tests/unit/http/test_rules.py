@@ -11,11 +11,11 @@ import pytest
 
 from registry.agent.facade import Backend
 from registry.config.definition_rules import DefinitionRefused
-from registry.config.values import Acl, AgentConfig, HttpConfig, Tokens
+from registry.config.values import AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.app import FAMILIES
-from registry.http.options import DATACENTER
+from registry.http.params import DATACENTER
 from registry.http.pipeline import RequestPipeline
 from registry.http.routing import Router
 from registry.server.rpc.calls import Call
@@ -323,26 +323,6 @@ async def test_long_urls_are_truncated_in_the_log(
 async def test_the_front_page_and_the_robots_file(client: httpx.AsyncClient) -> None:
     assert (await client.get("/")).text == "Consul Agent"
     assert "Disallow: /" in (await client.get("/robots.txt")).text
-
-
-def test_the_token_is_taken_from_the_first_place_that_has_one() -> None:
-    from registry.http import params
-
-    def token(query: bytes, **headers: str) -> str:
-        facade = make_facade(config=AgentConfig(acl=Acl(tokens=Tokens(default="own"))))
-
-        async def no_body(limit: int | None) -> bytes:
-            return b""
-
-        given = {name.replace("_", "-"): value for name, value in headers.items()}
-        request = ApiRequest(facade, "GET", "/", "", params.parse_query(query), given, no_body)
-        return params.token(request)
-
-    assert token(b"token=q", x_consul_token="h", authorization="Bearer b") == "q"
-    assert token(b"", x_consul_token="h", authorization="Bearer b") == "h"
-    assert token(b"", authorization="bEARER b c") == "b"
-    assert token(b"", authorization="Basic b") == "own"
-    assert token(b"") == "own"
 
 
 class UnknownDatacenter(InstantBackend):

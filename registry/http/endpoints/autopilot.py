@@ -1,0 +1,202 @@
+"""`/v1/operator/autopilot`: the settings of autopilot, and the health of the servers."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Any, TypedDict
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.agent.autopilot import configured_autopilot
+from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.bodies import json_body, read_json
+from registry.http.operations import Answer, Refusal
+from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
+from registry.http.shapes.body_readers import json_kind
+from registry.http.shapes.views import View
+from registry.http.targets import validate_datacenter, write
+from registry.server.autopilot import ServerHealth
+from registry.server.rpc.calls import AutopilotCall
+from registry.state.operator import AutopilotRecord, AutopilotSettings, GetAutopilot, SetAutopilot
+from registry.values.api_names import spelled
+from registry.values.durations import MILLISECOND, format_duration, parse_duration
+
+routes = Routes()
+
+_CAS = uint_parameter(
+    "cas",
+    "Write only if this is the index of the last change.",
+    Refusal(400, f"Bad request: Error parsing cas value: {NO_UINT}"),
+)
+_BAD_BODY = Refusal(400, "Bad request: Error parsing autopilot config: …")
+
+#: The API's name of a setting -> its field. The API shows a field in nanoseconds as a duration.
+_SETTINGS = {
+    spelled(field.name.removesuffix("_ns")): field
+    for field in msgspec.structs.fields(AutopilotSettings)
+}
+_INDEXES = ("CreateIndex", "ModifyIndex")
+
+AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed
+    "AutopilotObject",
+    {name: str if field.name.endswith("_ns") else field.type for name, field in _SETTINGS.items()}
+    | dict.fromkeys(_INDEXES, int),
+    total=False,
+)
+
+
+class ServerHealthObject(View, frozen=True):
+    id: str
+    name: str
+    address: str
+    serf_status: str
+    version: str
+    leader: bool
+    last_contact: str
+    last_term: int
+    last_index: int
+    healthy: bool
+    voter: bool
+    stable_since: str
+
+
+class AutopilotHealthObject(View, frozen=True):
+    healthy: bool
+    failure_tolerance: int
+    servers: list[ServerHealthObject]
+
+
+class AutopilotServerObject(View, frozen=True):
+    id: str
+    name: str
+    address: str
+    serf_status: str
+    version: str
+    last_contact: str
+    last_term: int
+    last_index: int
+    healthy: bool
+    stable_since: str
+    node_status: str
+    read_replica: bool
+    status: str
+    meta: dict[str, str] | None
+    node_type: str
+
+
+class AutopilotStateObject(TypedDict):
+    Healthy: bool
+    FailureTolerance: int
+    OptimisticFailureTolerance: int
+    Servers: dict[str, AutopilotServerObject]
+    Leader: str
+    Voters: list[str]
+
+
+@routes.get("/v1/operator/autopilot/configuration", *READ, Answer(AutopilotObject))
+async def get_settings(request: ApiRequest) -> dict[str, Any]:
+    """Return the autopilot settings."""
+    at_once = replace(request.options, min_index=0, wait_ms=0)
+    record = (await request.agent.read(GetAutopilot(), at_once)).value or AutopilotRecord(
+        settings=configured_autopilot(request.agent.config), create_index=1, modify_index=1
+    )
+    shown = {}
+    for name, field in _SETTINGS.items():
+        value = getattr(record.settings, field.name)
+        shown[name] = format_duration(value) if field.name.endswith("_ns") else value
+    return {**shown, "CreateIndex": record.create_index, "ModifyIndex": record.modify_index}
+
+
+@routes.put(
+    "/v1/operator/autopilot/configuration",
+    DATACENTER,
+    _CAS,
+    json_body(AutopilotObject),
+    Answer(bool, "Whether the settings were written"),
+)
+async def set_settings(request: ApiRequest) -> bool:
+    """Replace the autopilot settings."""
+    try:
+        settings = _read_settings(await read_json(request, _BAD_BODY))
+    except ValueError as problem:
+        raise _BAD_BODY.error(problem) from problem
+    cas_index = _CAS.of(request)
+    validate_datacenter(request)
+    if cas_index == 0:  # index 0 means "no settings yet", but in Consul they exist from the start
+        return False
+    return bool(await write(request, SetAutopilot(settings=settings, cas_index=cas_index)))
+
+
+def _read_settings(body: Any) -> AutopilotSettings:
+    """Read the settings from a body. Missing ones are false, 0 or "". Raise `ValueError`."""
+    if not isinstance(body, dict):
+        raise ValueError(f"json: cannot unmarshal {json_kind(body)} into an object")
+    known = {name.lower(): _SETTINGS.get(name) for name in (*_SETTINGS, *_INDEXES)}
+    values = {}
+    for name, value in body.items():
+        if name.lower() not in known:
+            raise ValueError(f'json: unknown field "{name}"')
+        if (field := known[name.lower()]) and value is not None:
+            values[field.name] = _read_setting(name, value, field)
+    return AutopilotSettings(**values)
+
+
+def _read_setting(name: str, value: Any, field: msgspec.structs.FieldInfo) -> Any:
+    if field.name.endswith("_ns"):
+        if isinstance(value, str):
+            return parse_duration(value)
+        if json_kind(value) == "number" and abs(value) < 1 << 63:
+            return int(value)
+    elif type(value) is field.type and (field.type is not int or 0 <= value < 1 << 63):
+        return value
+    raise ValueError(f"json: cannot unmarshal {json_kind(value)} into field {name}")
+
+
+@routes.get(
+    "/v1/operator/autopilot/health",
+    *READ,
+    Answer(AutopilotHealthObject, "All servers are healthy"),
+    Answer(AutopilotHealthObject, "At least one server is unhealthy", 429),
+)
+async def autopilot_health(request: ApiRequest) -> ApiResponse:
+    """Return the health of the servers."""
+    report = await request.agent.backend.ask(AutopilotCall())
+    body = AutopilotHealthObject.of(report, servers=list(map(server_health, report.servers)))
+    return json_response(body, status=200 if report.healthy else 429)
+
+
+@routes.get("/v1/operator/autopilot/state", *READ)
+async def autopilot_state(request: ApiRequest) -> AutopilotStateObject:
+    """Return the health and the Raft role of each server."""
+    report = await request.agent.backend.ask(AutopilotCall())
+    return {
+        "Healthy": report.healthy,
+        "FailureTolerance": report.failure_tolerance,
+        "OptimisticFailureTolerance": report.failure_tolerance,
+        "Servers": {server.id: _server_state(server) for server in report.servers},
+        "Leader": next((server.id for server in report.servers if server.leader), ""),
+        "Voters": [server.id for server in report.servers if server.voter],
+    }
+
+
+def server_health(server: ServerHealth) -> ServerHealthObject:
+    since = datetime.fromtimestamp(server.stable_since_ms // 1000, UTC)
+    # The API shows a negative duration if there was never any contact.
+    contact_ns = server.last_contact_ms * MILLISECOND if server.last_contact_ms >= 0 else -1
+    return ServerHealthObject.of(
+        server,
+        last_contact=format_duration(contact_ns),
+        stable_since=since.isoformat(timespec="seconds").replace("+00:00", "Z"),
+    )
+
+
+def _server_state(server: ServerHealth) -> AutopilotServerObject:
+    return AutopilotServerObject.of(
+        server_health(server),
+        node_status=server.serf_status,
+        read_replica=False,
+        status="leader" if server.leader else "voter" if server.voter else "non-voter",
+        meta=None,
+        node_type="voter",
+    )

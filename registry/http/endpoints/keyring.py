@@ -1,0 +1,129 @@
+"""`/v1/operator/keyring`: lists and changes the keys that encrypt gossip."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+
+import msgspec
+
+from registry.http.api import ApiRequest, HttpError, Part, Routes
+from registry.http.bodies import json_body
+from registry.http.operations import BOOLEAN, TEXT, Parsed, Refusal, rejections
+from registry.http.params import NO_BOOL, NO_INT, parse_bool
+from registry.http.shapes.body_readers import fields, read_body, text
+from registry.http.shapes.views import View
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.quote import listed
+
+routes = Routes()
+
+RELAY_FACTOR_MAX = 5
+
+_RELAY_FACTOR = Parsed(
+    "relay-factor",
+    "Number of other nodes that relay each response.",
+    {"type": "integer", "minimum": 0, "maximum": RELAY_FACTOR_MAX},
+    parse=int,
+    invalid=Refusal(400, f"Bad request: Error parsing relay factor: {NO_INT}"),
+)
+_LOCAL_ONLY = Parsed(
+    "local-only",
+    "Do not query other datacenters; only allowed when listing keys.",
+    BOOLEAN,
+    parse=parse_bool,
+    invalid=Refusal(400, f"Bad request: Error parsing local-only: {NO_BOOL}"),
+)
+_NO_KEYS = Refusal(500, "no gossip encryption is in use on this agent, so there is no keyring")
+_FAILURES = rejections("… error occurred:…", "… errors occurred:…")
+
+_KEYRING: tuple[Part, ...] = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
+_KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})
+
+
+class PoolKeysObject(View, frozen=True):
+    wan: bool = msgspec.field(name="WAN")
+    datacenter: str
+    segment: str
+    messages: dict[str, str]
+    keys: dict[str, int]
+    primary_keys: dict[str, int]
+    num_nodes: int
+
+
+@routes.get("/v1/operator/keyring", *_KEYRING)
+async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
+    """List the gossip keys."""
+    return [
+        PoolKeysObject.of(
+            pool,
+            datacenter=request.agent.datacenter,
+            segment="",
+            keys=dict(sorted(pool.keys.items())),
+            primary_keys=dict(sorted(pool.primary_keys.items())),
+            num_nodes=pool.nodes,
+        )
+        for pool in await _run_in_pools(request, KeyOperation.LIST, b"")
+    ]
+
+
+@routes.post("/v1/operator/keyring", *_KEYRING, _KEY)
+async def install(request: ApiRequest) -> None:
+    """Install a gossip key on all nodes."""
+    await _run_in_pools(request, KeyOperation.INSTALL, await _key(request))
+
+
+@routes.put("/v1/operator/keyring", *_KEYRING, _KEY)
+async def use(request: ApiRequest) -> None:
+    """Make an installed gossip key the primary one, used to encrypt."""
+    await _run_in_pools(request, KeyOperation.USE, await _key(request))
+
+
+@routes.delete("/v1/operator/keyring", *_KEYRING, _KEY)
+async def remove(request: ApiRequest) -> None:
+    """Remove a gossip key from all nodes."""
+    await _run_in_pools(request, KeyOperation.REMOVE, await _key(request))
+
+
+async def _key(request: ApiRequest) -> bytes:
+    """Return the key in the body. An invalid one becomes b"", which every node rejects."""
+    try:
+        given = await read_body(request, fields(key=text), "keyringArgs")
+        return b64decode(given.get("key", ""), validate=True)
+    except HttpError as problem:
+        raise HttpError(problem.status, f"Bad request: {problem.text}") from problem
+    except ValueError:
+        return b""
+
+
+async def _run_in_pools(request: ApiRequest, operation: KeyOperation, key: bytes) -> list[PoolKeys]:
+    """Run an operation in all pools.
+
+    If some nodes fail, raise `HttpError` 500 and list them for each pool. Retrying is safe.
+    """
+    agent, relay_factor = request.agent, _RELAY_FACTOR.of(request) or 0
+    if not 0 <= relay_factor <= RELAY_FACTOR_MAX:
+        reason = f"Relay factor must be in range: [0, {RELAY_FACTOR_MAX}]"
+        raise HttpError(400, f"Bad request: Invalid relay-factor: {reason}")
+    # The parameter has no other effect: other datacenters are never queried.
+    if _LOCAL_ONLY.of(request) and operation is not KeyOperation.LIST:
+        reason = "local-only can only be set for list requests"
+        raise HttpError(400, f"Bad request: Invalid use of local-only: {reason}")
+    pools = await agent.membership.keys(operation, key, relay_factor=relay_factor)
+    if not pools:
+        raise _NO_KEYS.error()
+    if failures := [failure for pool in pools for failure in _pool_errors(pool, agent.datacenter)]:
+        raise HttpError(500, listed(failures))
+    return pools
+
+
+def _pool_errors(pool: PoolKeys, datacenter: str) -> list[str]:
+    """Return an error for the pool and one for each node with a message, or [] if all succeeded."""
+    if pool.errors:
+        counted = f"{pool.errors}/{pool.nodes} nodes reported failure"
+    elif pool.answers < pool.nodes:
+        counted = f"{pool.answers}/{pool.nodes} nodes reported success"
+    else:
+        return []
+    name = "WAN" if pool.wan else f"{datacenter} (LAN)"
+    told = [f"{node}: {text}" for node, text in sorted(pool.messages.items())]
+    return [f"{name} error: {counted}", *told]

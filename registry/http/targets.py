@@ -1,0 +1,218 @@
+"""The target of a request: its datacenter, its read options and the agent's cache.
+
+The pipeline resolves the target from the parameters that the operation declares, before the handler
+runs. The handler only gets the agent of that datacenter, so it cannot use another by mistake.
+
+Errors come in Consul's order: namespaces, consistency, blocking, the handler's own parameters and
+body. An unknown datacenter fails last, with the first read or write.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Mapping
+from typing import Any, NoReturn
+
+from msgspec.structs import replace
+
+from registry.errors import NoPath
+from registry.http.api import NO_PARAMETERS, ApiRequest, HttpError
+from registry.http.caching import AnswerCache, CacheControl
+from registry.http.errors import to_error
+from registry.http.operations import Operation, Parameter
+from registry.http.params import (
+    ABSENT,
+    CACHE_CONTROL,
+    CACHED,
+    CONFLICTING_MODES,
+    CONSISTENT,
+    DATACENTER,
+    INDEX,
+    KNOWN_DATACENTER,
+    LEADER,
+    MAX_STALE,
+    NO_NAMESPACES,
+    NO_PARTITIONS,
+    NO_PATH,
+    READ,
+    REASON,
+    STALE,
+    WAIT,
+)
+from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
+
+#: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
+#: do not all return at the same time.
+JITTER_FRACTION = 16
+
+#: Endpoints that support namespaces in Consul, and here reject requests with one.
+NAMESPACED = (
+    "/v1/kv/",
+    "/v1/session/",
+    "/v1/catalog/",
+    "/v1/health/",
+    "/v1/agent/service",
+    "/v1/agent/check",
+    "/v1/agent/maintenance",
+    "/v1/agent/health/",
+    "/v1/config",
+    "/v1/internal/ui/",
+)
+
+_ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
+    "x-consul-namespace": ("X-Consul-Namespace", NO_NAMESPACES),
+    "x-consul-partition": ("X-Consul-Partition", NO_PARTITIONS),
+}
+
+
+#: Endpoints to which `discovery_max_stale` applies.
+_DISCOVERY = ("/v1/catalog", "/v1/health")
+
+
+def resolve(request: ApiRequest, forms: tuple[Operation, ...], cache: AnswerCache) -> ApiRequest:
+    """Return the request with its target. Raise `HttpError` if a parameter is invalid."""
+    if request.pattern.startswith(NAMESPACED):
+        _validate_no_namespace(request)
+    agent = request.agent
+    is_plain = request.query is NO_PARAMETERS and "cache-control" not in request.headers
+    if is_plain and not agent.config.discovery_max_stale_ns:  # the usual request
+        return replace(request, options=ReadOptions(datacenter=agent.datacenter))
+    declared = _declared(forms, request.argument)
+    if DATACENTER in declared:
+        request = in_datacenter(request, DATACENTER.of(request))
+    elif KNOWN_DATACENTER in declared:
+        there = in_datacenter(request, KNOWN_DATACENTER.of(request))
+        request = request if isinstance(there.agent.backend, _Unreachable) else there
+    request = replace(request, options=parse_options(request, declared))
+    return cache.attached(request) if CACHED in declared and _is_cached(request) else request
+
+
+def _declared(forms: tuple[Operation, ...], argument: str) -> tuple[Parameter, ...]:
+    """Return the parameters of the form whose path has this fixed end, or else of all others."""
+    declared: tuple[Parameter, ...] = ()
+    for form in forms:
+        if not form.path or not isinstance(end := form.path[-1], str):
+            declared += form.parameters
+        elif argument.endswith(end):
+            return form.parameters
+    return declared
+
+
+def _validate_no_namespace(request: ApiRequest) -> None:
+    """Raise `HttpError` 400 if the request names a namespace, partition, sameness group or peer."""
+    # Runs for every request; most have neither such headers nor parameters.
+    if not _ABSENT_HEADERS.keys().isdisjoint(request.headers):
+        for name, (shown, reason) in _ABSENT_HEADERS.items():
+            if request.headers.get(name):
+                raise HttpError(400, f'Bad request: Invalid header: "{shown}" - {reason}')
+    if request.query is not NO_PARAMETERS:
+        for parameter in ABSENT:
+            if parameter.text_of(request):
+                raise parameter.refusals[0].error()
+
+
+# The datacenter
+
+
+class _Unreachable:
+    """The backend of an unknown datacenter."""
+
+    async def _fail(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise NoPath
+
+    read = write = ask = _fail
+
+    def statistics(self) -> dict[str, dict[str, str]]:
+        return {}
+
+
+def in_datacenter(request: ApiRequest, name: str) -> ApiRequest:
+    """Return the request with the agent of another datacenter; "" keeps the current one.
+
+    Names are lower-case; other spellings are unknown.
+    """
+    agent = request.agent
+    if not name or name == agent.datacenter:
+        return request
+    there = agent.elsewhere(name) or agent.through(name, _Unreachable())
+    return replace(request, agent=there, options=replace(request.options, datacenter=name))
+
+
+def validate_datacenter(request: ApiRequest) -> None:
+    """Raise `HttpError` 500 for an unknown datacenter now, not with the first read or write."""
+    if isinstance(request.agent.backend, _Unreachable):
+        raise NO_PATH.error()
+
+
+# Read options
+
+
+def parse_options(request: ApiRequest, declared: tuple[Parameter, ...] = READ) -> ReadOptions:
+    """Return the read options. Raise `HttpError` 400 if they are invalid."""
+    mode, max_stale_ns = _consistency(request) if CONSISTENT in declared else ("default", 0)
+    wait_ns, index = (WAIT.of(request), INDEX.of(request)) if INDEX in declared else (0, 0)
+    return ReadOptions(
+        datacenter=request.agent.datacenter,
+        mode=mode,
+        max_stale_ms=max_stale_ns // 1_000_000 if max_stale_ns > 0 else None,
+        min_index=index or 0,
+        wait_ms=blocking_ms(request, wait_ns) if index else 0,
+    )
+
+
+def _consistency(request: ApiRequest) -> tuple[str, int]:
+    """Return the consistency mode and the maximum age in ns (0: any age)."""
+    max_stale_ns = MAX_STALE.of(request) or 0
+    stale, consistent = max_stale_ns > 0 or STALE.of(request), CONSISTENT.of(request)
+    if consistent and (stale or _is_cached(request)):
+        raise CONFLICTING_MODES.error("stale" if stale else "cached")
+    if header := CACHE_CONTROL.text_of(request):
+        CacheControl.read(header)  # raises if the header is invalid
+    if stale or consistent:
+        return "stale" if stale else "consistent", max_stale_ns
+    default_ns = request.agent.config.discovery_max_stale_ns
+    may_be_stale = default_ns > 0 and request.path.startswith(_DISCOVERY)
+    if may_be_stale and not LEADER.of(request) and not _is_cached(request):
+        return "stale", default_ns
+    return "default", 0
+
+
+def _is_cached(request: ApiRequest) -> bool:
+    return CACHED.of(request) and request.agent.config.http_config.use_cache
+
+
+def blocking_ms(request: ApiRequest, wait_ns: int | None) -> int:
+    """Return the time to block for a `?wait=`, with the agent's default, maximum and jitter."""
+    config = request.agent.config
+    if wait_ns is None or wait_ns <= 0:
+        wait_ns = config.default_query_time_ns
+    wait_ns = min(wait_ns, config.max_query_time_ns)
+    return math.ceil((wait_ns + random.uniform(0, wait_ns / JITTER_FRACTION)) / 1_000_000)
+
+
+# Writes
+
+
+async def write(request: ApiRequest, command: Command) -> Any:
+    """Return the result of a command in the target. Raise `HttpError` if it is rejected."""
+    result = await request.agent.write(command)
+    if isinstance(result, Refused):
+        raise to_error(result)
+    return result
+
+
+def with_origin(request: ApiRequest, command: Command) -> Command:
+    """Return the command with the client's address, identity and `?reason=`, for plugins.
+
+    Without identity and reason, the command stays unchanged, unless a plugin wants the address.
+    Raise `HttpError` 400 if the reason is too long.
+    """
+    reason = REASON.of(request) or ""
+    identity = request.identity
+    if not reason and identity is None and not request.agent.wants_origin:
+        return command
+    origin = WriteOrigin(request.client[0], reason)
+    if identity is not None:
+        origin = replace(origin, identity=identity.name, roles=identity.roles)
+    return replace(command, origin=origin)

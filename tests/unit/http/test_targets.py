@@ -1,0 +1,119 @@
+"""A handler gets a frozen request whose datacenter and read options are resolved."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from registry.http.api import ApiRequest, Routes
+from registry.http.app import FAMILIES
+from registry.http.params import DATACENTER
+from registry.http.queries import read_options
+from registry.state.base import Command
+from registry.state.kv import KvSet
+from registry.testing.consensus import InstantBackend
+from registry.testing.handlers import Handlers
+from registry.testing.serving import make_facade
+
+routes = Routes()
+
+
+@routes.put("/careless", DATACENTER)
+async def careless(request: ApiRequest) -> None:
+    """Write without looking at any parameter."""
+    await request.agent.write(KvSet(key=b"k", value=b"v"))
+
+
+@routes.put("/undeclared")
+async def undeclared(request: ApiRequest) -> None:
+    """Use read options, as a plugin may, without declaring them."""
+    read_options(request)
+    await careless(request)
+
+
+@routes.get("/frozen")
+async def frozen(request: ApiRequest) -> bool:
+    """Try to replace the agent."""
+    with pytest.raises(AttributeError):
+        request.agent = make_facade()  # type: ignore[misc]
+    return True
+
+
+class CountingBackend(InstantBackend):
+    writes = 0
+
+    async def write(self, command: Command) -> Any:
+        self.writes += 1
+        return await super().write(command)
+
+
+class TwoDatacenters:
+    def __init__(self) -> None:
+        self.here, self.there = CountingBackend(), CountingBackend()
+        facade = make_facade(backend=self.here, datacenters=self)
+        self.api = Handlers(facade, routes, *(family.routes for family in FAMILIES))
+
+    def path(self, name: str) -> Any:
+        return self.there if name == "dc2" else None
+
+
+WRITES = [
+    ("PUT", "/careless", None),
+    ("PUT", "/v1/kv/k", None),
+    ("DELETE", "/v1/kv/k", None),
+    ("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": "k"}}]),
+    ("PUT", "/v1/session/create", None),
+    ("PUT", "/v1/session/renew/x", None),
+    ("PUT", "/v1/session/destroy/x", None),
+    ("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}}),
+    ("PUT", "/v1/query/x", {"Name": "q", "Service": {"Service": "web"}}),
+    ("DELETE", "/v1/query/x", None),
+    ("PUT", "/v1/coordinate/update", {"Node": "n", "Coord": {"Vec": [0] * 8}}),
+    ("PUT", "/v1/operator/autopilot/configuration", {}),
+]
+
+
+@pytest.mark.parametrize(("method", "path", "body"), WRITES)
+async def test_a_write_reaches_only_the_requested_datacenter(
+    method: str, path: str, body: Any
+) -> None:
+    world = TwoDatacenters()
+    unknown = await world.api.request(method, f"{path}?dc=nowhere", json=body)
+    assert (unknown.status, unknown.body) == (500, b"No path to datacenter")
+    await world.api.request(method, f"{path}?dc=dc2", json=body)
+    assert (world.here.writes, world.there.writes) == (0, 1)
+    await world.api.request(method, path, json=body)
+    assert (world.here.writes, world.there.writes) == (1, 1)
+
+
+async def test_a_registration_names_its_datacenter_in_the_body() -> None:
+    world = TwoDatacenters()
+    body = {"Datacenter": "dc2", "Node": "n", "Address": "192.0.2.1"}
+    assert await world.api.json("PUT", "/v1/catalog/register", json=body)
+    assert (world.here.writes, world.there.writes) == (0, 1)
+
+
+async def test_undeclared_read_options_never_use_the_wrong_datacenter() -> None:
+    world = TwoDatacenters()
+    assert (await world.api.request("PUT", "/undeclared?dc=dc2")).status == 500
+    assert world.here.writes == 0
+
+
+async def test_a_request_is_frozen() -> None:
+    assert await TwoDatacenters().api.json("GET", "/frozen")
+
+
+@pytest.mark.parametrize(
+    ("query", "text"),
+    [
+        ("ns=a&max_stale=x&index=x&flags=x", b"Bad request: Invalid query parameter"),
+        ("max_stale=x&index=x&flags=x", b"Invalid max_stale"),
+        ("index=x&flags=x", b"Invalid index"),
+        ("flags=x", b"strconv.ParseUint"),
+        ("", b"No path to datacenter"),
+    ],
+)
+async def test_the_order_of_errors(query: str, text: bytes) -> None:
+    response = await TwoDatacenters().api.request("PUT", f"/v1/kv/k?dc=nowhere&{query}")
+    assert response.body.startswith(text)
