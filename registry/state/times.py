@@ -72,7 +72,8 @@ def note_time(tx: Transaction) -> None:
     """
     raw = tx.get(_LAST)
     last = Last(0, 0) if raw is None else _decode_last(raw)
-    if abs(tx.now_ms - last.ms) < GAP_MS or not has_level(tx, 3):
+    # A time before 1970 cannot be stored, and an exception here would stop all servers.
+    if tx.now_ms < 0 or abs(tx.now_ms - last.ms) < GAP_MS or not has_level(tx, 3):
         return
     tx.put(_TIMES + encode_u64(tx.index), encode_u64(tx.now_ms))
     tx.put(_LAST, _encode(Last(tx.now_ms, last.count + 1)))

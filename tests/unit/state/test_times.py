@@ -6,6 +6,9 @@ import random
 from bisect import bisect_right
 from itertools import pairwise
 
+import msgspec
+
+from registry.raft.messages import Entry, EntryKind
 from registry.state.kv import KvSet
 from registry.state.level import RaiseLevel
 from registry.state.times import GAP_MS, THINNED_EVERY, ChangeTimes
@@ -74,3 +77,10 @@ def test_the_times_do_not_depend_on_the_batches() -> None:
         one.apply(command)
     all_at_once.machine.apply(one.log)
     assert one.checksum() == all_at_once.checksum()
+
+
+def test_an_entry_with_a_time_before_1970_does_not_stop_the_server() -> None:
+    replica = Replica()
+    replica.apply(RaiseLevel(to=3))
+    data = msgspec.msgpack.encode(KvSet(key=b"a", now_ms=-1))
+    assert replica.machine.apply([Entry(2, 1, EntryKind.COMMAND, data)]) == [True]
