@@ -126,8 +126,10 @@ def end_session(tx: Transaction, session: Session) -> None:
     """Delete the session, release or delete its keys, and call the listeners."""
     key = _normalized_id(session.id)
     _sessions.delete(tx, key)
-    for table in _index_rows(tx, session):
-        tx.delete(table + key.encode())
+    for row in _index_rows(key, session):
+        tx.delete(row)
+    if session.ttl_ns:
+        tx.delete(_RENEWALS + key.encode())
     _mark_changed(tx, key, session)
     delay_ms = min(session.lock_delay_ns // MILLISECOND, LOCK_DELAY_MAX_MS)
     until_ms = tx.now_ms + delay_ms if delay_ms > 0 else 0
@@ -136,13 +138,15 @@ def end_session(tx: Transaction, session: Session) -> None:
         listener(tx, session.id)
 
 
-def _index_rows(tx: Transaction, session: Session) -> dict[bytes, bytes]:
-    """The rows of a session in the other tables. Its id must be appended to each key."""
-    rows = {_check_rows(session.node, check_id): b"" for check_id in session.check_ids()}
-    rows[_NODES + encode_parts(fold(session.node))] = b""
+def _index_rows(key: str, session: Session) -> list[bytes]:
+    """The rows by which a session is found from its node and its checks."""
+    of_checks = (_check_rows(session.node, check_id) for check_id in session.check_ids())
+    return [rows + key.encode() for rows in (_NODES + encode_parts(fold(session.node)), *of_checks)]
+
+
+def _note_renewal(tx: Transaction, session: Session) -> None:
     if session.ttl_ns:
-        rows[_RENEWALS] = encode_u64(tx.now_ms)
-    return rows
+        tx.put(_RENEWALS + _normalized_id(session.id).encode(), encode_u64(tx.now_ms))
 
 
 def _mark_changed(tx: Transaction, key: str, session: Session) -> None:
@@ -181,8 +185,9 @@ class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
             return refused
         key = _normalized_id(session.id)
         _sessions.put(tx, session, key)
-        for table, value in _index_rows(tx, session).items():
-            tx.put(table + key.encode(), value)
+        for row in _index_rows(key, session):
+            tx.put(row, b"")
+        _note_renewal(tx, session)
         _mark_changed(tx, key, session)
         return session
 
@@ -241,9 +246,8 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> Session | Refused | None:
         session = find_session(tx, self.id)
-        if isinstance(session, Session) and session.ttl_ns:
-            key = _normalized_id(session.id)
-            tx.put(_RENEWALS + key.encode(), encode_u64(tx.now_ms))
+        if isinstance(session, Session):
+            _note_renewal(tx, session)
         return session
 
 
