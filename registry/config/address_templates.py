@@ -15,10 +15,10 @@ import ipaddress
 import re
 import shlex
 import socket
-from collections.abc import Callable, Sequence
-from functools import cached_property
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property, partial
 from pathlib import Path
-from typing import TypeAlias, overload
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -82,7 +82,7 @@ def in_rfc(address: IP, number: str) -> bool:
     return any(address in ipaddress.ip_network(text) for text in RFC_NETWORKS.get(number, ()))
 
 
-class HostInterfaces(Sequence[Interface]):
+class HostInterfaces:
     """The addresses of this machine, read on first use.
 
     An agent whose addresses are configured therefore starts without loading psutil.
@@ -92,15 +92,8 @@ class HostInterfaces(Sequence[Interface]):
     def _found(self) -> list[Interface]:
         return host_interfaces()
 
-    @overload
-    def __getitem__(self, index: int) -> Interface: ...
-    @overload
-    def __getitem__(self, index: slice) -> Sequence[Interface]: ...
-    def __getitem__(self, index: int | slice) -> Interface | Sequence[Interface]:
-        return self._found[index]
-
-    def __len__(self) -> int:
-        return len(self._found)
+    def __iter__(self) -> Iterator[Interface]:
+        return iter(self._found)
 
 
 def host_interfaces() -> list[Interface]:
@@ -108,32 +101,26 @@ def host_interfaces() -> list[Interface]:
     import psutil
 
     statistics, default = psutil.net_if_stats(), _default_interface()
-    found = []
-    for name, addresses in psutil.net_if_addrs().items():
-        for entry in addresses:
-            if entry.family not in (socket.AF_INET, socket.AF_INET6):
-                continue
-            address = entry.address.partition("%")[0]  # drops the zone of an IPv6 address
-            found.append(
-                Interface(
-                    name=name,
-                    address=address,
-                    prefix_length=_prefix_length(address, entry.netmask),
-                    is_up=name in statistics and statistics[name].isup,
-                    is_default=name == default,
-                )
-            )
-    return found
+    return [
+        Interface(
+            name=name,
+            address=(address := entry.address.partition("%")[0]),  # without the zone of IPv6
+            prefix_length=_prefix_length(address, entry.netmask),
+            is_up=name in statistics and statistics[name].isup,
+            is_default=name == default,
+        )
+        for name, addresses in psutil.net_if_addrs().items()
+        for entry in addresses
+        if entry.family in (socket.AF_INET, socket.AF_INET6)
+    ]
 
 
-def expand(text: str, interfaces: Sequence[Interface]) -> str:
+def expand(text: str, interfaces: Iterable[Interface]) -> str:
     """Return `text` with its templates expanded. Raises `ValueError` if a template is invalid."""
-    if "{{" not in text:
-        return text
     return re.sub(r"\{\{(.*?)\}\}", lambda match: _evaluate(match.group(1), interfaces), text)
 
 
-def private_ipv4(interfaces: Sequence[Interface]) -> list[str]:
+def private_ipv4(interfaces: Iterable[Interface]) -> list[str]:
     """Return the addresses that an agent bound to 0.0.0.0 may advertise.
 
     Special-purpose addresses count only if there are no private ones.
@@ -147,11 +134,11 @@ def private_ipv4(interfaces: Sequence[Interface]) -> list[str]:
     ]
 
 
-def public_ipv6(interfaces: Sequence[Interface]) -> list[str]:
+def public_ipv6(interfaces: Iterable[Interface]) -> list[str]:
     return [item.address for item in interfaces if item.is_public and item.kind == "ipv6"]
 
 
-def _evaluate(template: str, interfaces: Sequence[Interface]) -> str:
+def _evaluate(template: str, interfaces: Iterable[Interface]) -> str:
     try:
         steps = [shlex.split(step) for step in _split_pipe(template)]
     except ValueError:
@@ -162,14 +149,14 @@ def _evaluate(template: str, interfaces: Sequence[Interface]) -> str:
     if source not in _SOURCES:
         known = ", ".join(_SOURCES)
         raise ValueError(f'template: no function "{source}"; there are {known}')
-    # Sources such as GetPrivateIP return text, which no filter accepts. "join" and "attr" turn a
-    # list into text.
-    value = _SOURCES[source](list(interfaces), arguments)
+    selected = _selected(_SOURCES[source], list(interfaces), arguments)
+    # Sources such as GetPrivateIP return text, which no filter accepts.
+    value: list[Interface] | str = selected
+    if not source.endswith("Interfaces"):
+        value = _addresses(selected if source.endswith("IPs") else selected[:1])
     for name, *filter_arguments in filters:
-        if isinstance(value, str) or name not in _FILTERS:
-            raise ValueError(f'template: "{name}" cannot be used here')
-        value = _FILTERS[name](value, filter_arguments)
-    return value if isinstance(value, str) else " ".join(item.address for item in value)
+        value = _filtered(value, name, filter_arguments)
+    return value if isinstance(value, str) else _addresses(value)
 
 
 def _split_pipe(template: str) -> list[str]:
@@ -177,56 +164,65 @@ def _split_pipe(template: str) -> list[str]:
     return re.findall(r"(?:\"[^\"]*\"|'[^']*'|[^|])+", template)
 
 
-Value = list[Interface] | str
-
-
-def _forwardable(interfaces: list[Interface]) -> list[Interface]:
-    return [item for item in interfaces if item.is_up and item.is_forwardable]
-
-
-def _ordered(interfaces: list[Interface]) -> list[Interface]:
-    """Sort the default interface first, then IPv4 before IPv6."""
-    return sorted(interfaces, key=lambda item: (not item.is_default, item.kind))
-
-
-def _private(interfaces: list[Interface]) -> list[Interface]:
-    return _ordered([item for item in _forwardable(interfaces) if item.is_private])
-
-
-def _public(interfaces: list[Interface]) -> list[Interface]:
-    return _ordered([item for item in interfaces if item.is_public])
-
-
-def _default(interfaces: list[Interface]) -> list[Interface]:
-    return [item for item in _forwardable(interfaces) if item.is_default]
-
-
-def _of_interface(interfaces: list[Interface], arguments: list[str]) -> list[Interface]:
-    name = _argument(arguments, 0, "GetInterfaceIP")
-    found = [item for item in interfaces if item.name == name and item.is_forwardable]
-    return _ordered(found or [item for item in interfaces if item.name == name])
-
-
-def _first(interfaces: list[Interface]) -> str:
-    return interfaces[0].address if interfaces else ""
-
-
 def _addresses(interfaces: list[Interface]) -> str:
     return " ".join(item.address for item in interfaces)
 
 
-_SOURCES: dict[str, Callable[[list[Interface], list[str]], Value]] = {
-    "GetAllInterfaces": lambda all_, _: all_,
-    "GetDefaultInterfaces": lambda all_, _: _default(all_),
-    "GetPrivateInterfaces": lambda all_, _: _private(all_),
-    "GetPublicInterfaces": lambda all_, _: _public(all_),
-    "GetPrivateIP": lambda all_, _: _first(_private(all_)),
-    "GetPrivateIPs": lambda all_, _: _addresses(_private(all_)),
-    "GetPublicIP": lambda all_, _: _first(_public(all_)),
-    "GetPublicIPs": lambda all_, _: _addresses(_public(all_)),
-    "GetInterfaceIP": lambda all_, arguments: _first(_of_interface(all_, arguments)),
-    "GetInterfaceIPs": lambda all_, arguments: _addresses(_of_interface(all_, arguments)),
+#: The functions that begin a template, and the interfaces that they select.
+_SOURCES = {
+    "GetAllInterfaces": "all",
+    "GetDefaultInterfaces": "default",
+    "GetPrivateInterfaces": "private",
+    "GetPublicInterfaces": "public",
+    "GetPrivateIP": "private",
+    "GetPrivateIPs": "private",
+    "GetPublicIP": "public",
+    "GetPublicIPs": "public",
+    "GetInterfaceIP": "named",
+    "GetInterfaceIPs": "named",
 }
+
+
+def _selected(which: str, items: list[Interface], arguments: list[str]) -> list[Interface]:
+    usable = [item for item in items if item.is_up and item.is_forwardable]
+    match which:
+        case "all":
+            return items
+        case "default":
+            return [item for item in usable if item.is_default]
+        case "private":
+            found = [item for item in usable if item.is_private]
+        case "public":
+            found = [item for item in usable if item.is_public]
+        case _:
+            name = _argument(arguments, 0, "GetInterfaceIP")
+            named = [item for item in items if item.name == name]
+            found = [item for item in named if item.is_forwardable] or named
+    return _sorted(found, "default,type")
+
+
+def _filtered(items: list[Interface] | str, name: str, given: list[str]) -> list[Interface] | str:
+    """Apply the filter `name` with the `given` arguments. "join" and "attr" return text."""
+    argument = partial(_argument, given, name=name)
+    if not isinstance(items, str):
+        match name:
+            case "include" | "exclude":
+                by, value = argument(0), argument(1)
+                return [item for item in items if _matches(item, by, value) == (name == "include")]
+            case "sort":
+                return _sorted(items, argument(0))
+            case "limit":
+                return items[: _number(argument(0), name)]
+            case "offset":
+                return items[_number(argument(0), name) :]
+            case "unique":
+                return _unique(items, given[0] if given else "address")
+            case "join":
+                by, separator = argument(0), argument(1)
+                return separator.join(_attribute(item, by) for item in items)
+            case "attr":
+                return _attribute(items[0], argument(0)) if items else ""
+    raise ValueError(f'template: "{name}" cannot be used here')
 
 
 def _argument(arguments: list[str], number: int, name: str) -> str:
@@ -268,17 +264,7 @@ def _has_flag(item: Interface, flag: str) -> bool:
     return known[flag]
 
 
-def _include(items: list[Interface], arguments: list[str]) -> list[Interface]:
-    by, value = _argument(arguments, 0, "include"), _argument(arguments, 1, "include")
-    return [item for item in items if _matches(item, by, value)]
-
-
-def _exclude(items: list[Interface], arguments: list[str]) -> list[Interface]:
-    by, value = _argument(arguments, 0, "exclude"), _argument(arguments, 1, "exclude")
-    return [item for item in items if not _matches(item, by, value)]
-
-
-_SORT_KEYS: dict[str, Callable[[Interface], object]] = {
+_SORT_KEYS: dict[str, Callable[[Interface], Any]] = {
     "name": lambda item: item.name,
     "address": lambda item: (item.ip.version, int(item.ip)),
     "size": lambda item: -item.prefix_length,
@@ -288,50 +274,26 @@ _SORT_KEYS: dict[str, Callable[[Interface], object]] = {
 }
 
 
-def _sort(items: list[Interface], arguments: list[str]) -> list[Interface]:
-    ordered = items
-    for part in reversed(_argument(arguments, 0, "sort").split(",")):
+def _sorted(items: list[Interface], by: str) -> list[Interface]:
+    for part in reversed(by.split(",")):
         key = part.strip().lstrip("+-")
         if key not in _SORT_KEYS:
             raise ValueError(f'template: cannot sort by "{key}"')
-        ordered = sorted(
-            ordered,
-            key=_SORT_KEYS[key],  # type: ignore[arg-type]  # each key is comparable with itself
-            reverse=part.strip().startswith("-"),
-        )
-    return ordered
+        items = sorted(items, key=_SORT_KEYS[key], reverse=part.strip().startswith("-"))
+    return items
 
 
-def _limit(items: list[Interface], arguments: list[str]) -> list[Interface]:
-    return items[: _number(arguments, "limit")]
-
-
-def _offset(items: list[Interface], arguments: list[str]) -> list[Interface]:
-    return items[_number(arguments, "offset") :]
-
-
-def _number(arguments: list[str], name: str) -> int:
-    text = _argument(arguments, 0, name)
+def _number(text: str, name: str) -> int:
     if not text.isdecimal() or not text.isascii() or len(text) > 9:
         raise ValueError(f'template: "{name}" needs a number, not "{text}"')
     return int(text)
 
 
-def _unique(items: list[Interface], arguments: list[str]) -> list[Interface]:
-    by = arguments[0] if arguments else "address"
+def _unique(items: list[Interface], by: str) -> list[Interface]:
     seen: dict[str, Interface] = {}
     for item in items:
         seen.setdefault(_attribute(item, by), item)
     return list(seen.values())
-
-
-def _join(items: list[Interface], arguments: list[str]) -> str:
-    by, separator = _argument(arguments, 0, "join"), _argument(arguments, 1, "join")
-    return separator.join(_attribute(item, by) for item in items)
-
-
-def _attr(items: list[Interface], arguments: list[str]) -> str:
-    return _attribute(items[0], _argument(arguments, 0, "attr")) if items else ""
 
 
 def _attribute(item: Interface, by: str) -> str:
@@ -345,18 +307,6 @@ def _attribute(item: Interface, by: str) -> str:
     if by not in known:
         raise ValueError(f'template: an interface has no "{by}"')
     return known[by]
-
-
-_FILTERS: dict[str, Callable[[list[Interface], list[str]], Value]] = {
-    "include": _include,
-    "exclude": _exclude,
-    "sort": _sort,
-    "limit": _limit,
-    "offset": _offset,
-    "unique": _unique,
-    "join": _join,
-    "attr": _attr,
-}
 
 
 def _prefix_length(address: str, netmask: str | None) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Literal
 
 import msgspec
@@ -19,6 +19,7 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import ConfigError
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.values.catalog import (
+    PORT_MAX,
     ServiceAddress,
     metadata_error,
     ports_error,
@@ -26,7 +27,6 @@ from registry.values.catalog import (
 )
 from registry.values.durations import MINUTE, SECOND, format_duration
 
-PORT_MAX = 65535
 DNS_LABEL_LENGTH_MAX = 63
 CHECK_INTERVAL_NS_MIN = SECOND
 DEREGISTER_AFTER_NS_MIN = MINUTE
@@ -133,41 +133,31 @@ def with_minimums(
     `name` identifies the check in the warnings; by default its id or name.
     """
     name = name or f"check {check.id or check.name!r}"
-    raised: dict[str, int] = {}
     warnings = []
-    for field, key, least in (
-        ("interval_ns", "interval", CHECK_INTERVAL_NS_MIN),
-        (
-            "deregister_critical_service_after_ns",
-            "deregister_critical_service_after",
-            deregister_after_ns_min,
-        ),
+    for key, least in (
+        ("interval", CHECK_INTERVAL_NS_MIN),
+        ("deregister_critical_service_after", deregister_after_ns_min),
     ):
-        given: int = getattr(check, field)
-        if 0 < given < least:
-            raised[field] = least
-            warnings.append(
-                f"{name}: {key} {format_duration(given)} is raised"
-                f" to the minimum of {format_duration(least)}"
-            )
-    return (msgspec.structs.replace(check, **raised) if raised else check), warnings
+        if 0 < (given := getattr(check, f"{key}_ns")) < least:
+            check = msgspec.structs.replace(check, **{f"{key}_ns": least})
+            before, after = format_duration(given), format_duration(least)
+            warnings.append(f"{name}: {key} {before} is raised to the minimum of {after}")
+    return check, warnings
 
 
 def service_warnings(service: ServiceDefinition) -> list[str]:
-    """Return a warning for each name or tag that DNS, or some resolvers, cannot find."""
-    lines = []
-    for what, text in (("service name", service.name), *(("tag", tag) for tag in service.tags)):
-        if _DNS_LABEL.fullmatch(text) is None:
-            lines.append(
-                f"{what} {text!r} may not be found in DNS: some resolvers refuse characters other"
-                " than letters, digits and dashes"
-            )
-        elif len(text) > DNS_LABEL_LENGTH_MAX:
-            lines.append(
-                f"{what} {text!r} cannot be found in DNS: it is longer than"
-                f" {DNS_LABEL_LENGTH_MAX} characters"
-            )
-    return lines
+    return [*dns_warnings("service name", service.name), *dns_warnings("tag", *service.tags)]
+
+
+def dns_warnings(what: str, *names: str) -> Iterator[str]:
+    """Yield a warning for each name that DNS, or some resolvers, cannot find."""
+    for name in names:
+        if _DNS_LABEL.fullmatch(name) is None:
+            reason = "some resolvers refuse characters other than letters, digits and dashes"
+            yield f"{what} {name!r} may not be found in DNS: {reason}"
+        elif len(name) > DNS_LABEL_LENGTH_MAX:
+            reason = f"it is longer than {DNS_LABEL_LENGTH_MAX} characters"
+            yield f"{what} {name!r} cannot be found in DNS: {reason}"
 
 
 def _is_unspecified(address: str) -> bool:

@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
+from registry.config.decoding import Decoded, decode
 from registry.config.formats import line_of
-from registry.config.keys import Decoded, KeyProblem, decode
-from registry.config.mistakes import Mistakes
+from registry.config.mistakes import KeyProblem, Mistakes
 from registry.errors import ConfigError
 
 Load = Callable[[Path, str], Mapping[str, Any]]
@@ -53,8 +53,7 @@ def read_source(
     `mistakes`."""
     found = Mistakes()
     source = ConfigSource(name, text, decode(mapping, found))
-    for problem in found.found:
-        mistakes.add(problem, source.located)
+    mistakes.found += map(source.located, found.found)
     return source
 
 

@@ -37,12 +37,11 @@ from registry.config.files import (
 )
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, load_hcl, load_json
-from registry.config.host import validate_host
-from registry.config.keys import KeyProblem
 from registry.config.merging import flattened, merged, overlaid
-from registry.config.mistakes import Mistakes
+from registry.config.mistakes import KeyProblem, Mistakes
+from registry.config.rules import validate_host
 from registry.config.settling import HostFacts, settle
-from registry.config.unsupported import keys_without_effect, refused_keys
+from registry.config.unsupported import ignored_key_warnings, keys_without_effect, refused_keys
 from registry.config.values import DEV, AgentConfig
 from registry.errors import ConfigError
 from registry.plugins import Plugins
@@ -211,7 +210,8 @@ def _settled(
         values = merged(values, source.decoded.values)
         if source.name != _DEV:
             written |= flattened(source.decoded.values) | source.decoded.ignored
-        warnings += [f"{source.name}: {line}" for line in source.decoded.warnings()]
+        lines = ignored_key_warnings(source.decoded.ignored)
+        warnings += [f"{source.name}: {line}" for line in lines]
     # Lets plugin settings be validated even if a rule is broken.
     config = overlaid(_ANY_DEFINITION, {"plugins": values.get("plugins", {})})
     rules = Mistakes()

@@ -23,8 +23,8 @@ def merged(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, An
         before = result.get(name)
         if isinstance(before, Mapping) and isinstance(value, Mapping):
             result[name] = merged(before, value)
-        elif isinstance(before, list) and isinstance(value, list):
-            result[name] = before + value
+        elif isinstance(before, (list, tuple)) and isinstance(value, (list, tuple)):
+            result[name] = [*before, *value]
         else:
             result[name] = value
     return result
@@ -42,10 +42,16 @@ def flattened(values: Mapping[str, Any], above: str = "") -> dict[str, Any]:
     return leaves
 
 
+def nested(path: str, value: Any) -> dict[str, Any]:
+    """Return a mapping with one leaf, at this dotted path."""
+    name, _, below = path.partition(".")
+    return {name: nested(below, value) if below else value}
+
+
 def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
     """Return `base` with its fields replaced by the members of `values`.
 
-    A field `x_ns` takes the duration `x`. `registry.config.keys` has validated `values`;
+    A field `x_ns` takes the duration `x`. `registry.config.decoding` has validated `values`;
     members without a field are skipped.
     """
     changes: dict[str, Any] = {}

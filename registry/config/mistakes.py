@@ -4,31 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 
 from registry.errors import ConfigError, ConfigErrors
 
+_Locate = Callable[[ConfigError], ConfigError]
 
+
+class KeyProblem(ConfigError):
+    """One key is wrong. The reason contains the full key, so the message does not repeat it."""
+
+    def __init__(self, path: str, reason: str, *, file: str | None = None) -> None:
+        super().__init__(reason, file=file)
+        self.field = path
+
+
+@dataclass(slots=True)
 class Mistakes:
     """The errors found so far, in order."""
 
-    def __init__(self) -> None:
-        self.found: list[ConfigError] = []
+    found: list[ConfigError] = field(default_factory=list)
 
     @contextmanager
-    def collect(
-        self, located: Callable[[ConfigError], ConfigError] | None = None
-    ) -> Iterator[None]:
+    def collect(self, located: _Locate | None = None) -> Iterator[None]:
         """Add a `ConfigError` that the block raises. `located` adds its file and line."""
         try:
             yield
         except ConfigError as problem:
-            self.add(problem, located)
+            self.found += map(located, problem.problems) if located else problem.problems
 
-    def add(
-        self, problem: ConfigError, located: Callable[[ConfigError], ConfigError] | None = None
-    ) -> None:
-        for one in problem.problems:
-            self.found.append(located(one) if located else one)
+    def add(self, problem: ConfigError) -> None:
+        self.found += problem.problems
 
     @property
     def error(self) -> ConfigError:

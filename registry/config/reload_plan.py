@@ -13,8 +13,10 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig
 from registry.config.merging import StructT, flattened
+from registry.config.settling import OWN_ADDRESSES
 from registry.config.values import AgentConfig
 from registry.values.durations import format_duration
 
@@ -22,31 +24,13 @@ ItemKind = Literal["service", "check", "watch", "key", "plugin"]
 ItemChange = Literal["added", "changed", "removed"]
 ChangeOutcome = Literal["applied", "needs restart", "ignored"]
 
-#: Keys, or objects of keys, that take effect without a restart (compatibility.md, section 4.3).
-RELOADABLE = (
-    "acl.tokens",
-    "ca_file",
-    "ca_path",
-    "cert_file",
-    "key_file",
-    "discard_check_output",
-    "dns_config",
-    "http_config.allowed_hosts",
-    "limits.http_max_conns_per_client",
-    "limits.rpc_max_burst",
-    "limits.rpc_rate",
-    "log_level",
-    "node_meta",
-    "plugins.settings",
-    "recursors",
-    "telemetry.prefix_filter",
-)
-
-#: Keys whose values must not appear in logs and responses.
-SECRET = ("acl.tokens", "encrypt", "plugins.settings", "telemetry.circonus_api_token")
+RELOADABLE = tuple(key.attribute for key in KEYS.values() if key.reloads)
+_SECRET = tuple(key.attribute for key in KEYS.values() if key.is_secret)
+#: These follow from other keys, so a change of them would be reported twice.
+_FILLED_IN = tuple(f"tagged_addresses.{tag}" for tag in OWN_ADDRESSES)
 
 
-class ReloadItem(msgspec.Struct, frozen=True):
+class ReloadItem(msgspec.Struct, frozen=True, rename="pascal"):
     """One difference. `detail` is "old -> new" for keys that are not secret."""
 
     kind: ItemKind
@@ -70,38 +54,21 @@ class ReloadReport(msgspec.Struct, frozen=True):
         """Return one log line per item, or one that says that nothing has changed."""
         return [item.text() for item in self.items] or ["nothing has changed"]
 
-    def summary(self) -> str:
-        """Return the number of items by outcome, such as "2 applied, 1 needs restart"."""
-        outcomes = ("applied", "needs restart", "ignored")
-        counts = {name: sum(item.outcome == name for item in self.items) for name in outcomes}
-        return ", ".join(f"{n} {name}" for name, n in counts.items() if n) or "nothing has changed"
-
     def plain(self) -> dict[str, Any]:
         """Return the report in the API's spelling, for HTTP and the command line."""
-        return {
-            "Items": [
-                {
-                    "Kind": item.kind,
-                    "Name": item.name,
-                    "Change": item.change,
-                    "Outcome": item.outcome,
-                    "Detail": item.detail,
-                }
-                for item in self.items
-            ],
-            "Warnings": list(self.warnings),
-        }
+        return {"Items": msgspec.to_builtins(list(self.items)), "Warnings": list(self.warnings)}
 
 
 def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
     """Return the differences between `old` and `new`."""
     items = [
-        *_definitions("service", _services(old.services), _services(new.services)),
-        *_definitions("check", _checks(old.checks), _checks(new.checks)),
-        *_definitions("watch", _watches(old.watches), _watches(new.watches)),
+        *_differences("service", _by_id(old.services), _by_id(new.services)),
+        *_differences("check", _by_id(old.checks), _by_id(new.checks)),
+        *_differences("watch", _watches(old.watches), _watches(new.watches)),
     ]
-    if (old.config, old.ignored) != (new.config, new.ignored):
-        items += _keys(old, new)
+    if old.config != new.config:
+        items += _keys(_leaves(old.config), _leaves(new.config))
+    items += _differences("key", old.ignored, new.ignored, "ignored")
     return ReloadReport(tuple(items), new.warnings)
 
 
@@ -120,12 +87,8 @@ def _with_key_of(old: StructT, new: StructT, names: list[str]) -> StructT:
     return replace(old, **{first: value})
 
 
-def _services(services: Sequence[ServiceDefinition]) -> dict[str, ServiceDefinition]:
-    return {service.id or service.name: service for service in services}
-
-
-def _checks(checks: Sequence[CheckDefinition]) -> dict[str, CheckDefinition]:
-    return {check.id or check.name: check for check in checks}
+def _by_id(definitions: Sequence[ServiceDefinition | CheckDefinition]) -> dict[str, Any]:
+    return {each.id or each.name: each for each in definitions}
 
 
 def _watches(watches: Sequence[WatchDefinition]) -> dict[str, WatchDefinition]:
@@ -142,52 +105,32 @@ def _watches(watches: Sequence[WatchDefinition]) -> dict[str, WatchDefinition]:
     return named
 
 
-def _definitions(
-    kind: ItemKind, old: Mapping[str, msgspec.Struct], new: Mapping[str, msgspec.Struct]
+def _differences(
+    kind: ItemKind, old: dict[str, Any], new: dict[str, Any], outcome: ChangeOutcome = "applied"
 ) -> Iterator[ReloadItem]:
     for name in sorted(old.keys() | new.keys()):
-        if old.get(name) != new.get(name):
-            yield ReloadItem(kind, name, _change(name in old, name in new), "applied")
-
-
-def _change(was: bool, is_: bool) -> ItemChange:
-    if was and is_:
-        return "changed"
-    return "added" if is_ else "removed"
-
-
-def _keys(old: LoadedConfig, new: LoadedConfig) -> Iterator[ReloadItem]:
-    before, after = _effective(old.config), _effective(new.config)
-    for path in sorted(before.keys() | after.keys()):
-        if before.get(path) == after.get(path):
+        if old.get(name) == new.get(name):
             continue
-        change = _change(path in before, path in after)
+        if name in old:
+            yield ReloadItem(kind, name, "changed" if name in new else "removed", outcome)
+        else:
+            yield ReloadItem(kind, name, "added", outcome)
+
+
+def _keys(old: dict[str, Any], new: dict[str, Any]) -> Iterator[ReloadItem]:
+    for item in _differences("key", old, new):
+        path = item.name
         outcome: ChangeOutcome = "applied" if _is_under(path, RELOADABLE) else "needs restart"
-        detail = (
-            "" if _is_under(path, SECRET) else f"{_shown(before, path)} -> {_shown(after, path)}"
-        )
-        yield ReloadItem("key", _path_in_file(path), change, outcome, detail)
-    for path in sorted(old.ignored.keys() | new.ignored.keys()):
-        if old.ignored.get(path) != new.ignored.get(path):
-            change = _change(path in old.ignored, path in new.ignored)
-            yield ReloadItem("key", path, change, "ignored")
+        detail = "" if _is_under(path, _SECRET) else f"{_shown(old, path)} -> {_shown(new, path)}"
+        yield ReloadItem("key", _path_in_file(path), item.change, outcome, detail)
 
 
-def _effective(config: AgentConfig) -> dict[str, Any]:
-    """Return the leaves by path, without addresses that follow from other keys.
-
-    A change would otherwise be reported twice.
-    """
-    leaves = flattened(msgspec.to_builtins(config))
-    leaves = {path: value for path, value in leaves.items() if value != {}}
+def _leaves(config: AgentConfig) -> dict[str, Any]:
+    """Return the values to compare, by the path of their field."""
+    leaves = flattened(msgspec.to_builtins(config)).items()
     return {
-        path: value
-        for path, value in leaves.items()
-        if not path.startswith("tagged_addresses.") or path.split(".")[1] not in _FILLED_IN
+        path: value for path, value in leaves if value != {} and not _is_under(path, _FILLED_IN)
     }
-
-
-_FILLED_IN = ("lan", "lan_ipv4", "lan_ipv6", "wan", "wan_ipv4", "wan_ipv6")
 
 
 def _is_under(path: str, tops: Sequence[str]) -> bool:

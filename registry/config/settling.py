@@ -7,33 +7,34 @@ mode, on other keys or on the machine, and then applies the rules of `registry.c
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Iterable, Mapping
+from copy import deepcopy
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
-from registry.config.keys import KeyProblem
-from registry.config.merging import flattened, overlaid
-from registry.config.mistakes import Mistakes
-from registry.config.rules import validate_config, validate_mode
-from registry.config.values import DEV_PORTS, DEV_TIMING, AgentConfig
+from registry.config.key_table import OLD_NAMES
+from registry.config.merging import merged, nested, overlaid
+from registry.config.mistakes import KeyProblem, Mistakes
+from registry.config.rules import config_warnings, validate_config
+from registry.config.values import DEV_PORTS, DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
 
-#: Former key names and their replacements. If both are set, the new name wins.
-OLD_NAMES = {
-    "acl_agent_master_token": "acl.tokens.agent_master",
-    "acl_agent_token": "acl.tokens.agent",
-    "acl_datacenter": "primary_datacenter",
-    "acl_default_policy": "acl.default_policy",
-    "acl_down_policy": "acl.down_policy",
-    "acl_enable_key_list_policy": "acl.enable_key_list_policy",
-    "acl_master_token": "acl.tokens.master",
-    "acl_replication_token": "acl.tokens.replication",
-    "acl_ttl": "acl.token_ttl",
-    "acl_token": "acl.tokens.default",
-    "enable_acl_replication": "acl.enable_token_replication",
+#: The tags that the agent adds to `tagged_addresses`, and the fields that they repeat.
+OWN_ADDRESSES = {
+    "lan": "advertise_addr",
+    "lan_ipv4": "advertise_addr_ipv4",
+    "lan_ipv6": "advertise_addr_ipv6",
+    "wan": "advertise_addr_wan",
+    "wan_ipv4": "advertise_addr_wan_ipv4",
+    "wan_ipv6": "advertise_addr_wan_ipv6",
+}
+#: Former names that also turn on a switch.
+_IMPLIED = {
+    "acl_datacenter": "acl.enabled",
+    "acl_replication_token": "acl.enable_token_replication",
 }
 
 
@@ -41,7 +42,7 @@ class HostFacts(msgspec.Struct, frozen=True):
     """Facts about this machine."""
 
     name: str
-    interfaces: Sequence[Interface] = ()
+    interfaces: Iterable[Interface] = ()
 
 
 def settle(
@@ -51,26 +52,18 @@ def settle(
 
     Raises `KeyProblem`, or `ConfigErrors` if several rules are broken.
     """
-    values, warnings = with_new_names(values)
+    values, warnings = _with_new_names(values)
     base = AgentConfig(dev_mode=True, ports=DEV_PORTS, consul=DEV_TIMING) if dev else AgentConfig()
-    config = overlaid(base, values)
-    given = flattened(values).keys()
-    config = _with_modes(config, given)
-    config = _with_names(config, given, host)
+    config = _with_derived_defaults(overlaid(base, values), values, host.name)
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
-    mistakes = Mistakes()
-    with mistakes.collect():
-        validate_mode(config)
     try:
-        config = _with_addresses(config, given, host)
+        config = _with_addresses(config, values, host.interfaces)
     except KeyProblem as problem:
         raise _with_other_errors(problem, values, host, dev=dev) from None
-    with mistakes.collect():
-        warnings += validate_config(config)
-    mistakes.raise_any()
-    return config, warnings
+    validate_config(config)
+    return config, [*warnings, *config_warnings(config)]
 
 
 def _with_other_errors(
@@ -81,14 +74,11 @@ def _with_other_errors(
     They are found by settling again without the wrong address.
     """
     assert problem.field is not None, "an error about an address names its key"
-    others, mistakes = _copied(values), Mistakes()
-    mistakes.add(problem)
-    *above, name = problem.field.split(".")
-    inner = others
-    for part in above:
-        inner = inner[part]
-    inner.pop(name, None)
+    others = deepcopy(dict(values))
+    above, _, name = problem.field.rpartition(".")
+    (others[above] if above else others).pop(name, None)
     others.setdefault("advertise_addr", "127.0.0.1")  # else its search may fail
+    mistakes = Mistakes([problem])
     try:
         settle(others, host=host, dev=dev)
     except ConfigError as more:
@@ -96,123 +86,98 @@ def _with_other_errors(
     return mistakes.error
 
 
-def with_new_names(values: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+def _with_new_names(values: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
     """Return `values` with former key names replaced, and a warning for each."""
-    result = _copied(values)
-    warnings = []
+    result, warnings = dict(values), []
     for old, new in OLD_NAMES.items():
-        if old not in result:
-            continue
-        value = result.pop(old)
-        warnings.append(f"the key {old} is a former name: write {new} instead")
-        if old == "acl_datacenter" and value:
-            _set_default(result, "acl.enabled", True)
-            value = value.lower()
-        if old == "acl_replication_token" and value:
-            _set_default(result, "acl.enable_token_replication", True)
-        _set_default(result, new, value)
+        if old in result:
+            warnings.append(f"the key {old} is a former name: write {new} instead")
+            if result[old] and old in _IMPLIED:
+                result = merged(nested(_IMPLIED[old], True), result)
+            result = merged(nested(new, result.pop(old)), result)
     return result, warnings
 
 
-def _with_modes(config: AgentConfig, given: Collection[str]) -> AgentConfig:
-    """Fill in defaults that depend on the server mode and on other keys."""
-    changes: dict[str, Any] = {}
-    if "leave_on_terminate" not in given:
-        changes["leave_on_terminate"] = not config.server
-    if "skip_leave_on_interrupt" not in given:
-        changes["skip_leave_on_interrupt"] = config.server
-    if "enable_local_script_checks" not in given:
-        changes["enable_local_script_checks"] = config.enable_script_checks
-    if config.verify_server_hostname:
-        changes["verify_outgoing"] = True
-    limits = config.limits
-    # A transaction must be able to hold at least one value of the allowed size.
-    largest = max(limits.txn_max_req_len, limits.kv_max_value_size)
-    changes["limits"] = replace(limits, txn_max_req_len=largest)
-    return replace(config, **changes)
-
-
-def _with_names(config: AgentConfig, given: Collection[str], host: HostFacts) -> AgentConfig:
-    datacenter = config.datacenter.lower()
-    primary = config.primary_datacenter.lower() if "primary_datacenter" in given else ""
+def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: str) -> AgentConfig:
+    """Fill in what depends on the server mode, on other keys and on the name of the host."""
     # An empty name means the name of the host; a name of spaces is an error.
-    node_name = ((config.node_name if "node_name" in given else "") or host.name).strip()
+    node_name = (given.get("node_name") or host).strip()
+    # A transaction must be able to hold at least one value of the allowed size.
+    largest = max(config.limits.txn_max_req_len, config.limits.kv_max_value_size)
+    local_scripts = given.get("enable_local_script_checks", config.enable_script_checks)
     return replace(
         config,
-        datacenter=datacenter,
-        primary_datacenter=primary or datacenter,
+        leave_on_terminate=given.get("leave_on_terminate", not config.server),
+        skip_leave_on_interrupt=given.get("skip_leave_on_interrupt", config.server),
+        enable_local_script_checks=local_scripts,
+        verify_outgoing=config.verify_outgoing or config.verify_server_hostname,
+        limits=replace(config.limits, txn_max_req_len=largest),
+        datacenter=config.datacenter.lower(),
+        primary_datacenter=(given.get("primary_datacenter") or config.datacenter).lower(),
         node_name=node_name,
         server_name=config.server_name or node_name,
         node_id=config.node_id.lower(),
     )
 
 
-def _with_addresses(config: AgentConfig, given: Collection[str], host: HostFacts) -> AgentConfig:
+def _with_addresses(
+    config: AgentConfig, given: Mapping[str, Any], interfaces: Iterable[Interface]
+) -> AgentConfig:
     """Expand templates, and fill in the addresses that default to other addresses."""
 
     def expanded(key: str, text: str) -> str:
         try:
-            found = expand(text, host.interfaces).strip()
+            found = expand(text, interfaces).strip()
         except ValueError as error:
             raise KeyProblem(key, f"{key}: {error}") from None
         if text.strip() and not found:
             raise KeyProblem(key, f"{key}: {text} gives no address")
         return found
 
-    def one(key: str, text: str, default: str) -> str:
-        return _one_ip(key, expanded(key, text)) if key in given and text else default
+    def one(key: str) -> str:
+        return _one_ip(key, expanded(key, given[key])) if given.get(key) else ""
+
+    def several(key: str, text: str) -> str:
+        return " ".join(_listener(key, word) for word in expanded(key, text).split())
+
+    def of_family(key: str, default: str, version: int) -> str:
+        address = _ip(key, given.get(key) or default)
+        fits = ipaddress.ip_address(address).version == version
+        if given.get(key) and not fits:
+            raise KeyProblem(key, f"{key}: {given[key]} is not an IPv{version} address")
+        return address if fits else ""
 
     if not config.bind_addr:
         raise KeyProblem("bind_addr", "bind_addr cannot be empty")
-    bind = one("bind_addr", config.bind_addr, "0.0.0.0")
-    lan = one("advertise_addr", config.advertise_addr, "") or _own_address(bind, host.interfaces)
-    wan = one("advertise_addr_wan", config.advertise_addr_wan, lan)
+    bind = one("bind_addr") or config.bind_addr
+    lan = one("advertise_addr") or _own_address(bind, interfaces)
+    wan = one("advertise_addr_wan") or lan
+    faces = asdict(config.addresses).items()
     config = replace(
         config,
         bind_addr=bind,
         advertise_addr=lan,
         advertise_addr_wan=wan,
-        serf_lan=one("serf_lan", config.serf_lan, bind),
-        serf_wan=one("serf_wan", config.serf_wan, bind),
-        client_addr=_ips("client_addr", expanded("client_addr", config.client_addr)),
-        addresses=replace(
-            config.addresses,
-            **{
-                face: _listeners(f"addresses.{face}", expanded(f"addresses.{face}", text))
-                for face in ("dns", "http", "https")
-                if (text := getattr(config.addresses, face))
-            },
-        ),
+        serf_lan=one("serf_lan") or bind,
+        serf_wan=one("serf_wan") or bind,
+        client_addr=several("client_addr", config.client_addr),
+        addresses=Addresses(**{face: several(f"addresses.{face}", text) for face, text in faces}),
         recursors=tuple(
             _with_port(address, 53)
             for text in config.recursors
             for address in expanded("recursors", text).split()
         ),
-        advertise_addr_ipv4=_of_family("advertise_addr_ipv4", config.advertise_addr_ipv4, lan, 4),
-        advertise_addr_ipv6=_of_family("advertise_addr_ipv6", config.advertise_addr_ipv6, lan, 6),
-        advertise_addr_wan_ipv4=_of_family(
-            "advertise_addr_wan_ipv4", config.advertise_addr_wan_ipv4, wan, 4
-        ),
+        advertise_addr_ipv4=of_family("advertise_addr_ipv4", lan, 4),
+        advertise_addr_ipv6=of_family("advertise_addr_ipv6", lan, 6),
+        advertise_addr_wan_ipv4=of_family("advertise_addr_wan_ipv4", wan, 4),
         # Consul reads the LAN key here, too.
-        advertise_addr_wan_ipv6=_of_family(
-            "advertise_addr_ipv6", config.advertise_addr_ipv6, wan, 6
-        ),
+        advertise_addr_wan_ipv6=of_family("advertise_addr_ipv6", wan, 6),
     )
-    own = {
-        "lan": lan,
-        "lan_ipv4": config.advertise_addr_ipv4,
-        "lan_ipv6": config.advertise_addr_ipv6,
-        "wan": wan,
-        "wan_ipv4": config.advertise_addr_wan_ipv4,
-        "wan_ipv6": config.advertise_addr_wan_ipv6,
-    }
-    return replace(
-        config,
-        tagged_addresses=config.tagged_addresses | {tag: ip for tag, ip in own.items() if ip},
-    )
+    own = {tag: ip for tag, field in OWN_ADDRESSES.items() if (ip := getattr(config, field))}
+    return replace(config, tagged_addresses=config.tagged_addresses | own)
 
 
-def _own_address(bind: str, interfaces: Sequence[Interface]) -> str:
+def _own_address(bind: str, interfaces: Iterable[Interface]) -> str:
     """Return the address to advertise: `bind`, or for a wildcard the only candidate of this
     host."""
     address = ipaddress.ip_address(bind)
@@ -244,25 +209,10 @@ def _one_ip(key: str, text: str) -> str:
     return _ip(key, words[0])
 
 
-def _ips(key: str, text: str) -> str:
-    return " ".join(_ip(key, word) for word in text.split())
-
-
-def _listeners(key: str, text: str) -> str:
-    """Return IPs and, except for DNS, paths of Unix sockets."""
-    return " ".join(
-        word if word.startswith("unix://") and key != "addresses.dns" else _ip(key, word)
-        for word in text.split()
-    )
-
-
-def _of_family(key: str, text: str, default: str, version: int) -> str:
-    if text:
-        address = _ip(key, text)
-        if ipaddress.ip_address(address).version != version:
-            raise KeyProblem(key, f"{key}: {text} is not an IPv{version} address")
-        return address
-    return default if ipaddress.ip_address(default).version == version else ""
+def _listener(key: str, word: str) -> str:
+    """Return an IP or, for the HTTP API, the path of a Unix socket."""
+    is_socket = word.startswith("unix://") and key in ("addresses.http", "addresses.https")
+    return word if is_socket else _ip(key, word)
 
 
 def _with_port(address: str, port: int) -> str:
@@ -272,17 +222,3 @@ def _with_port(address: str, port: int) -> str:
     except ValueError:
         return address if ":" in address else f"{address}:{port}"
     return f"{address}:{port}" if version == 4 else f"[{address.strip('[]')}]:{port}"
-
-
-def _copied(values: Mapping[str, Any]) -> dict[str, Any]:
-    return {
-        name: _copied(value) if isinstance(value, Mapping) else value
-        for name, value in values.items()
-    }
-
-
-def _set_default(values: dict[str, Any], path: str, value: Any) -> None:
-    *above, name = path.split(".")
-    for part in above:
-        values = values.setdefault(part, {})
-    values.setdefault(name, value)

@@ -7,7 +7,7 @@ import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
-from registry.config.keys import KeyProblem
+from registry.config.mistakes import KeyProblem
 from registry.config.values import AgentConfig
 
 VERSIONS = {

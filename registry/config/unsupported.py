@@ -7,12 +7,13 @@ such as `acl.enabled = false`, is accepted silently.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from fnmatch import fnmatchcase
+from operator import attrgetter
 from typing import Any
 
-from registry.config.keys import KeyProblem
-from registry.config.settling import OLD_NAMES
+from registry.config.key_table import KEYS, OLD_NAMES
+from registry.config.mistakes import KeyProblem
 from registry.config.values import AgentConfig
 
 _NO_TLS = (
@@ -23,6 +24,7 @@ _NO_ACCESS_CONTROL = (
     "access control does not work yet, so every client that reaches this agent can read and change"
     " everything; remove it or set it to false, and keep the agent's ports in a private network"
 )
+_NO_SINK = "metrics are not sent there; let Prometheus fetch them, or a plugin send them"
 
 #: Keys that are rejected if they are set, and the reason.
 REFUSED = {
@@ -49,12 +51,9 @@ WITHOUT_EFFECT = {
     "dns_config.use_cache": "DNS answers are never cached",
     "primary_datacenter": "datacenters share nothing that one of them would have to own",
     "snapshot_agent*": "there is no snapshot agent; run `registry snapshot save` at intervals",
-    "telemetry.circonus_*": "metrics are not sent there; let Prometheus fetch them, or a plugin"
-    " send them",
-    "telemetry.dogstatsd_*": "metrics are not sent there; let Prometheus fetch them, or a plugin"
-    " send them",
-    "telemetry.stats*_address": "metrics are not sent there; let Prometheus fetch them, or a plugin"
-    " send them",
+    "telemetry.circonus_*": _NO_SINK,
+    "telemetry.dogstatsd_*": _NO_SINK,
+    "telemetry.stats*_address": _NO_SINK,
 }
 
 
@@ -84,6 +83,22 @@ def keys_without_effect(written: Mapping[str, Any], config: AgentConfig) -> list
     return [f"without effect: {', '.join(paths)}: {why}" for why, paths in by_reason.items()]
 
 
+def ignored_key_warnings(paths: Collection[str]) -> Iterator[str]:
+    """Yield one line for all constants, one for all mesh keys, and one for each Enterprise key."""
+    if own := sorted(path for path in paths if KEYS[path].use == "own"):
+        yield f"constants of the program cannot be changed: {', '.join(own)}"
+    if mesh := sorted(path for path in paths if KEYS[path].use == "mesh"):
+        yield f"service mesh configuration is accepted and ignored: {', '.join(mesh)}"
+    for path in sorted({_topmost(path) for path in paths if KEYS[path].use == "ent"}):
+        yield f'"{path}" is a Consul Enterprise configuration and will have no effect'
+
+
+def _topmost(path: str) -> str:
+    """Return the highest key of the same use above `path`, so that an object is named once."""
+    above = path.rpartition(".")[0]
+    return _topmost(above) if above and KEYS[above].use == KEYS[path].use else path
+
+
 def _related_keys(path: str, written: Mapping[str, Any]) -> str:
     """Return text that names the other keys of access control, so that the user sees all at
     once."""
@@ -101,12 +116,8 @@ def _is_set(path: str, written: Mapping[str, Any], config: AgentConfig) -> bool:
     """Return whether the key is set to a value other than its default."""
     if path == "primary_datacenter":
         return config.primary_datacenter != config.datacenter
-    found, default = (_value(each, OLD_NAMES.get(path, path)) for each in (config, AgentConfig()))
-    return bool(written[path]) if found is None else found != default
-
-
-def _value(config: Any, path: str) -> Any:
-    """Return the value of a key, or None if `config` has no field for it."""
-    for name in path.split("."):
-        config = getattr(config, name, getattr(config, f"{name}_ns", None))
-    return config
+    key = KEYS.get(OLD_NAMES.get(path, path))
+    if key is None or not key.attribute:
+        return bool(written[path])
+    value_in = attrgetter(key.attribute)
+    return bool(value_in(config) != value_in(AgentConfig()))

@@ -1,84 +1,96 @@
-"""The configuration of an agent as typed values: every core key with its default.
+"""The configuration of an agent as typed values: every key with its type and its default.
 
-Structs and fields are spelled like the keys of a configuration file (`ports.http`,
-`dns_config.soa.min_ttl`). A duration is an integer of nanoseconds here, and its name ends in `_ns`.
-`registry.config.keys` validates single keys, `registry.config.files` reads the files,
-`registry.config.settling` derives values from other keys, `registry.config.rules`
-validates the whole, and `registry.config.loading` runs all of this.
+A field here is all that a new key needs; `registry.config.key_table` derives the rest. Structs and
+fields are spelled like the keys of a configuration file (`ports.http`, `dns_config.soa.min_ttl`). A
+duration is an integer of nanoseconds here, and its name ends in `_ns`.
 
 The values are final: templates in addresses are expanded, `node_name` is never empty, and defaults
 that depend on the mode (`leave_on_terminate`, `skip_leave_on_interrupt`) are filled in.
 """
 
-from __future__ import annotations
-
+# Annotations are read at each start, which is slower if `from __future__` makes them text.
 import math
-from typing import Any
+from typing import Annotated, Any
 
-import msgspec
+from msgspec import Struct, field
 
 from registry.plugins.settings import PluginSelection
+from registry.values.bounds import Unsigned
 from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
-
-class _Keys(msgspec.Struct, frozen=True, kw_only=True):
-    """A group of keys."""
-
-
-class Tokens(_Keys, frozen=True):
-    master: str = ""
-    replication: str = ""
-    agent_master: str = ""
-    default: str = ""
-    agent: str = ""
+# Marks for annotations. Each sets a field of `key_table.Key`, which explains it.
+RELOADS, SECRET = ("reloads", True), ("is_secret", True)
+CONSTANT, MESH, NO_KEY = ("use", "own"), ("use", "mesh"), ("use", "none")
 
 
-class Acl(_Keys, frozen=True):
-    enabled: bool = False
-    enable_token_replication: bool = False
-    policy_ttl_ns: int = 30 * SECOND
-    role_ttl_ns: int = 0
-    token_ttl_ns: int = 30 * SECOND
-    down_policy: str = "extend-cache"
-    default_policy: str = "allow"
-    enable_key_list_policy: bool = False
-    tokens: Tokens = Tokens()
-    disabled_ttl_ns: int = 120 * SECOND
-    enable_token_persistence: bool = False
+def old(name: str) -> tuple[str, str]:
+    """Mark a key that files may still set under this former name."""
+    return "old_name", name
 
 
-class Addresses(_Keys, frozen=True):
+def flat(name: str) -> tuple[str, str]:
+    """Mark a key that `DebugConfig` also shows under this name; `*` stands for each member."""
+    return "flat_name", name
+
+
+class Tokens(Struct, frozen=True):
+    master: Annotated[str, old("acl_master_token"), flat("ACLMasterToken")] = ""
+    replication: Annotated[str, old("acl_replication_token"), flat("ACLReplicationToken")] = ""
+    agent_master: Annotated[str, old("acl_agent_master_token"), flat("ACLAgentMasterToken")] = ""
+    default: Annotated[str, old("acl_token"), flat("ACLToken")] = ""
+    agent: Annotated[str, old("acl_agent_token"), flat("ACLAgentToken")] = ""
+
+
+class Acl(Struct, frozen=True):
+    enabled: Annotated[bool, flat("ACLsEnabled")] = False
+    enable_token_replication: Annotated[
+        bool, old("enable_acl_replication"), flat("ACLTokenReplication")
+    ] = False
+    policy_ttl_ns: Annotated[int, flat("ACLPolicyTTL")] = 30 * SECOND
+    role_ttl_ns: Annotated[int, flat("ACLRoleTTL")] = 0
+    token_ttl_ns: Annotated[int, old("acl_ttl"), flat("ACLTokenTTL")] = 30 * SECOND
+    down_policy: Annotated[str, old("acl_down_policy"), flat("ACLDownPolicy")] = "extend-cache"
+    default_policy: Annotated[str, old("acl_default_policy"), flat("ACLDefaultPolicy")] = "allow"
+    enable_key_list_policy: Annotated[
+        bool, old("acl_enable_key_list_policy"), flat("ACLEnableKeyListPolicy")
+    ] = False
+    tokens: Annotated[Tokens, RELOADS, SECRET] = Tokens()
+    disabled_ttl_ns: Annotated[int, CONSTANT, flat("ACLDisabledTTL")] = 120 * SECOND
+    enable_token_persistence: Annotated[bool, flat("ACLEnableTokenPersistence")] = False
+
+
+class Addresses(Struct, frozen=True):
     """Listen addresses, separated by spaces; "" means `client_addr`."""
 
     dns: str = ""
     http: str = ""
     https: str = ""
-    grpc: str = ""
+    grpc: Annotated[str, MESH] = ""
 
 
-class AutopilotConfig(_Keys, frozen=True):
+class AutopilotConfig(Struct, frozen=True):
     cleanup_dead_servers: bool = True
     last_contact_threshold_ns: int = 200 * MILLISECOND
     max_trailing_logs: int = 250
-    min_quorum: int = 0
+    min_quorum: Unsigned = 0
     server_stabilization_time_ns: int = 10 * SECOND
 
 
-class Cache(_Keys, frozen=True):
+class Cache(Struct, frozen=True):
     entry_fetch_max_burst: int = 2
     entry_fetch_rate: float = math.inf  # fetches per second of one entry
 
 
-class Soa(_Keys, frozen=True):
+class Soa(Struct, frozen=True):
     """Times in seconds, as in DNS."""
 
-    refresh: int = 3600
-    retry: int = 600
-    expire: int = 86400
-    min_ttl: int = 0
+    refresh: Unsigned = 3600
+    retry: Unsigned = 600
+    expire: Unsigned = 86400
+    min_ttl: Unsigned = 0
 
 
-class DnsConfig(_Keys, frozen=True):
+class DnsConfig(Struct, frozen=True):
     allow_stale: bool = True
     a_record_limit: int = 0
     disable_compression: bool = False
@@ -87,15 +99,15 @@ class DnsConfig(_Keys, frozen=True):
     node_ttl_ns: int = 0
     only_passing: bool = False
     recursor_timeout_ns: int = 2 * SECOND
-    service_ttl_ns: dict[str, int] = msgspec.field(default_factory=dict)
+    service_ttl_ns: dict[str, int] = field(default_factory=dict)
     udp_answer_limit: int = 3
-    enable_additional_node_meta_txt: bool = True
+    enable_additional_node_meta_txt: Annotated[bool, flat("DNSNodeMetaTXT")] = True
     soa: Soa = Soa()
     use_cache: bool = False
     cache_max_age_ns: int = 0
 
 
-class Gossip(_Keys, frozen=True):
+class Gossip(Struct, frozen=True):
     gossip_nodes: int = 3
     gossip_interval_ns: int = 200 * MILLISECOND
     probe_interval_ns: int = SECOND
@@ -112,57 +124,61 @@ GOSSIP_WAN = Gossip(
 )
 
 
-class HttpConfig(_Keys, frozen=True):
-    block_endpoints: tuple[str, ...] = ()
-    allow_write_http_from: tuple[str, ...] = ()  # networks in CIDR form; empty: any
+class HttpConfig(Struct, frozen=True):
+    block_endpoints: Annotated[tuple[str, ...], flat("HTTPBlockEndpoints")] = ()
+    #: Networks in CIDR form; empty: any.
+    allow_write_http_from: Annotated[tuple[str, ...], flat("AllowWriteHTTPFrom")] = ()
     #: Host names by which browsers may reach an agent on loopback; ".example.com" includes all
     #: subdomains.
-    allowed_hosts: tuple[str, ...] = ()
-    response_headers: dict[str, str] = msgspec.field(default_factory=dict)
-    use_cache: bool = True
+    allowed_hosts: Annotated[tuple[str, ...], RELOADS] = ()
+    response_headers: Annotated[dict[str, str], flat("HTTPResponseHeaders")] = field(
+        default_factory=dict
+    )
+    use_cache: Annotated[bool, flat("HTTPUseCache")] = True
 
 
-class LimitsConfig(_Keys, frozen=True):
-    http_max_conns_per_client: int = 200
+class LimitsConfig(Struct, frozen=True):
+    http_max_conns_per_client: Annotated[int, RELOADS] = 200
     https_handshake_timeout_ns: int = 5 * SECOND
     rpc_handshake_timeout_ns: int = 5 * SECOND
-    rpc_max_burst: int = 1000
+    rpc_max_burst: Annotated[int, RELOADS] = 1000
     rpc_max_conns_per_client: int = 100
-    rpc_rate: float = -1.0  # calls per second; -1: no limit
-    kv_max_value_size: int = 512 * 1024
-    txn_max_req_len: int = 512 * 1024
+    #: Calls per second; -1: no limit.
+    rpc_rate: Annotated[float, RELOADS, flat("RPCRateLimit")] = -1.0
+    kv_max_value_size: Unsigned = 512 * 1024
+    txn_max_req_len: Unsigned = 512 * 1024
 
 
-class Performance(_Keys, frozen=True):
-    leave_drain_time_ns: int = 5 * SECOND
+class Performance(Struct, frozen=True):
+    leave_drain_time_ns: Annotated[int, flat("LeaveDrainTime")] = 5 * SECOND
     raft_multiplier: int = 5
-    rpc_hold_timeout_ns: int = 7 * SECOND
+    rpc_hold_timeout_ns: Annotated[int, flat("RPCHoldTimeout")] = 7 * SECOND
 
 
-class Ports(_Keys, frozen=True):
+class Ports(Struct, frozen=True):
     """0 or less disables a listener, where that is possible."""
 
-    dns: int = 8600
-    http: int = 8500
-    https: int = -1
-    grpc: int = -1
-    serf_lan: int = 8301
-    serf_wan: int = 8302
-    server: int = 8300
+    dns: Annotated[int, flat("DNSPort")] = 8600
+    http: Annotated[int, flat("HTTPPort")] = 8500
+    https: Annotated[int, flat("HTTPSPort")] = -1
+    grpc: Annotated[int, MESH, flat("GRPCPort")] = -1
+    serf_lan: Annotated[int, flat("SerfPortLAN")] = 8301
+    serf_wan: Annotated[int, flat("SerfPortWAN")] = 8302
+    server: Annotated[int, flat("ServerPort")] = 8300
 
 
-class Telemetry(_Keys, frozen=True):
+class Telemetry(Struct, frozen=True):
     disable_hostname: bool = False
     dogstatsd_addr: str = ""
     dogstatsd_tags: tuple[str, ...] = ()
     filter_default: bool = True
-    prefix_filter: tuple[str, ...] = ()
+    prefix_filter: Annotated[tuple[str, ...], RELOADS] = ()
     metrics_prefix: str = "consul"
     prometheus_retention_time_ns: int = 0
     statsd_address: str = ""
     statsite_address: str = ""
     circonus_api_app: str = ""
-    circonus_api_token: str = ""
+    circonus_api_token: Annotated[str, SECRET] = ""
     circonus_api_url: str = ""
     circonus_broker_id: str = ""
     circonus_broker_select_tag: str = ""
@@ -176,19 +192,19 @@ class Telemetry(_Keys, frozen=True):
     circonus_submission_url: str = ""
 
 
-class UnixSockets(_Keys, frozen=True):
+class UnixSockets(Struct, frozen=True):
     group: str = ""
     mode: str = ""
     user: str = ""
 
 
-class CoordinateTiming(_Keys, frozen=True):
+class CoordinateTiming(Struct, frozen=True):
     update_batch_size: int = 128
     update_max_batches: int = 5
     update_period_ns: int = 5 * SECOND
 
 
-class RaftTiming(_Keys, frozen=True):
+class RaftTiming(Struct, frozen=True):
     """Values before multiplication by `performance.raft_multiplier`."""
 
     election_timeout_ns: int = SECOND
@@ -196,44 +212,45 @@ class RaftTiming(_Keys, frozen=True):
     leader_lease_timeout_ns: int = 500 * MILLISECOND
 
 
-class ServerTiming(_Keys, frozen=True):
+class ServerTiming(Struct, frozen=True):
     health_interval_ns: int = 2 * SECOND
 
 
-class Timing(_Keys, frozen=True):
+class Timing(Struct, frozen=True):
     """Constants (`consul.*`) that files may contain but cannot change."""
 
-    coordinate: CoordinateTiming = CoordinateTiming()
-    raft: RaftTiming = RaftTiming()
-    server: ServerTiming = ServerTiming()
+    coordinate: Annotated[CoordinateTiming, flat("ConsulCoordinate*")] = CoordinateTiming()
+    raft: Annotated[RaftTiming, flat("ConsulRaft*")] = RaftTiming()
+    server: Annotated[ServerTiming, flat("ConsulServer*")] = ServerTiming()
 
 
-class AgentConfig(_Keys, frozen=True):
+class AgentConfig(Struct, frozen=True):
     """The whole configuration, except definitions of services, checks and watches."""
 
     acl: Acl = Acl()
     addresses: Addresses = Addresses()
-    advertise_addr: str = "127.0.0.1"
+    advertise_addr: Annotated[str, flat("AdvertiseAddrLAN")] = "127.0.0.1"
     advertise_addr_ipv4: str = ""
     advertise_addr_ipv6: str = ""
-    advertise_addr_wan: str = "127.0.0.1"
+    advertise_addr_wan: Annotated[str, flat("AdvertiseAddrWAN")] = "127.0.0.1"
     advertise_addr_wan_ipv4: str = ""
-    advertise_addr_wan_ipv6: str = ""
-    autopilot: AutopilotConfig = AutopilotConfig()
+    #: Consul documents this key but rejects it, and uses `advertise_addr_ipv6` in its place.
+    advertise_addr_wan_ipv6: Annotated[str, NO_KEY] = ""
+    autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()
     bind_addr: str = "0.0.0.0"
     bootstrap: bool = False
     bootstrap_expect: int = 0
     cache: Cache = Cache()
-    ca_file: str = ""
-    ca_path: str = ""
-    cert_file: str = ""
+    ca_file: Annotated[str, RELOADS, flat("CAFile")] = ""
+    ca_path: Annotated[str, RELOADS, flat("CAPath")] = ""
+    cert_file: Annotated[str, RELOADS] = ""
     check_output_max_size: int = 4096
     check_update_interval_ns: int = 5 * MINUTE
     client_addr: str = "127.0.0.1"  # one or several, separated by spaces
-    dns_config: DnsConfig = DnsConfig()
-    domain: str = "consul."
-    alt_domain: str = ""
-    recursors: tuple[str, ...] = ()
+    dns_config: Annotated[DnsConfig, RELOADS, flat("DNS*")] = DnsConfig()
+    domain: Annotated[str, flat("DNSDomain")] = "consul."
+    alt_domain: Annotated[str, flat("DNSAltDomain")] = ""
+    recursors: Annotated[tuple[str, ...], RELOADS, flat("DNSRecursors")] = ()
     data_dir: str = ""  # "": store nothing (only with dev_mode)
     datacenter: str = "dc1"
     default_query_time_ns: int = 300 * SECOND
@@ -244,23 +261,24 @@ class AgentConfig(_Keys, frozen=True):
     disable_keyring_file: bool = False
     disable_remote_exec: bool = True
     disable_update_check: bool = False
-    discard_check_output: bool = False
+    discard_check_output: Annotated[bool, RELOADS] = False
     discovery_max_stale_ns: int = 0
     enable_agent_tls_for_checks: bool = False
     enable_debug: bool = False
-    enable_script_checks: bool = False  # from files and over HTTP
+    #: From files and over HTTP.
+    enable_script_checks: Annotated[bool, flat("EnableRemoteScriptChecks")] = False
     enable_local_script_checks: bool = False  # from files
     enable_syslog: bool = False
-    encrypt: str = ""
+    encrypt: Annotated[str, SECRET, flat("EncryptKey")] = ""
     encrypt_verify_incoming: bool = True
     encrypt_verify_outgoing: bool = True
-    gossip_lan: Gossip = Gossip()
-    gossip_wan: Gossip = GOSSIP_WAN
+    gossip_lan: Annotated[Gossip, flat("GossipLAN*")] = Gossip()
+    gossip_wan: Annotated[Gossip, flat("GossipWAN*")] = GOSSIP_WAN
     http_config: HttpConfig = HttpConfig()
-    key_file: str = ""
-    leave_on_terminate: bool = True
-    limits: LimitsConfig = LimitsConfig()
-    log_level: str = "INFO"
+    key_file: Annotated[str, RELOADS] = ""
+    leave_on_terminate: Annotated[bool, flat("LeaveOnTerm")] = True
+    limits: Annotated[LimitsConfig, flat("*")] = LimitsConfig()
+    log_level: Annotated[str, RELOADS] = "INFO"
     log_json: bool = False
     log_file: str = ""
     log_rotate_duration_ns: int = 24 * HOUR
@@ -268,47 +286,47 @@ class AgentConfig(_Keys, frozen=True):
     log_rotate_max_files: int = 0
     max_query_time_ns: int = 600 * SECOND
     node_id: str = ""  # "": generated once and stored
-    node_meta: dict[str, str] = msgspec.field(default_factory=dict)
+    node_meta: Annotated[dict[str, str], RELOADS] = field(default_factory=dict)
     node_name: str = "localhost"
     performance: Performance = Performance()
     pid_file: str = ""
     ports: Ports = Ports()
-    primary_datacenter: str = "dc1"
-    protocol: int = 2
+    primary_datacenter: Annotated[str, old("acl_datacenter"), flat("ACLDatacenter")] = "dc1"
+    protocol: Annotated[int, flat("RPCProtocol")] = 2
     raft_protocol: int = 3
     raft_snapshot_threshold: int = 16384
     raft_snapshot_interval_ns: int = 30 * SECOND
     raft_trailing_logs: int = 10240
-    reconnect_timeout_ns: int = 72 * HOUR
-    reconnect_timeout_wan_ns: int = 72 * HOUR
+    reconnect_timeout_ns: Annotated[int, flat("ReconnectTimeoutLAN")] = 72 * HOUR
+    reconnect_timeout_wan_ns: Annotated[int, flat("ReconnectTimeoutWAN")] = 72 * HOUR
     rejoin_after_leave: bool = False
-    retry_interval_ns: int = 30 * SECOND
-    retry_interval_wan_ns: int = 30 * SECOND
-    retry_join: tuple[str, ...] = ()
-    retry_join_wan: tuple[str, ...] = ()
-    retry_max: int = 0
-    retry_max_wan: int = 0
-    serf_lan_allowed_cidrs: tuple[str, ...] = ()
-    serf_wan_allowed_cidrs: tuple[str, ...] = ()
+    retry_interval_ns: Annotated[int, flat("RetryJoinIntervalLAN")] = 30 * SECOND
+    retry_interval_wan_ns: Annotated[int, flat("RetryJoinIntervalWAN")] = 30 * SECOND
+    retry_join: Annotated[tuple[str, ...], flat("RetryJoinLAN")] = ()
+    retry_join_wan: Annotated[tuple[str, ...], flat("RetryJoinWAN")] = ()
+    retry_max: Annotated[int, flat("RetryJoinMaxAttemptsLAN")] = 0
+    retry_max_wan: Annotated[int, flat("RetryJoinMaxAttemptsWAN")] = 0
+    serf_lan_allowed_cidrs: Annotated[tuple[str, ...], flat("SerfAllowedCIDRsLAN")] = ()
+    serf_wan_allowed_cidrs: Annotated[tuple[str, ...], flat("SerfAllowedCIDRsWAN")] = ()
     serf_lan: str = "0.0.0.0"
     serf_wan: str = "0.0.0.0"
-    server: bool = False
+    server: Annotated[bool, flat("ServerMode")] = False
     server_name: str = ""
     session_ttl_min_ns: int = 10 * SECOND
-    skip_leave_on_interrupt: bool = False
-    start_join: tuple[str, ...] = ()
-    start_join_wan: tuple[str, ...] = ()
+    skip_leave_on_interrupt: Annotated[bool, flat("SkipLeaveOnInt")] = False
+    start_join: Annotated[tuple[str, ...], flat("StartJoinAddrsLAN")] = ()
+    start_join_wan: Annotated[tuple[str, ...], flat("StartJoinAddrsWAN")] = ()
     syslog_facility: str = "LOCAL0"
     tls_cipher_suites: str = ""
     tls_min_version: str = "tls12"
     tls_prefer_server_cipher_suites: bool = False
-    tagged_addresses: dict[str, str] = msgspec.field(default_factory=dict)
+    tagged_addresses: dict[str, str] = field(default_factory=dict)
     telemetry: Telemetry = Telemetry()
-    translate_wan_addrs: bool = False
+    translate_wan_addrs: Annotated[bool, flat("TranslateWANAddrs")] = False
     ui: bool = False
     ui_content_path: str = "/ui/"
     ui_dir: str = ""
-    unix_sockets: UnixSockets = UnixSockets()
+    unix_sockets: Annotated[UnixSockets, flat("UnixSocket*")] = UnixSockets()
     verify_incoming: bool = False
     verify_incoming_https: bool = False
     verify_incoming_rpc: bool = False
@@ -316,19 +334,19 @@ class AgentConfig(_Keys, frozen=True):
     verify_server_hostname: bool = False
 
     # Constants that files may contain but cannot change.
-    ae_interval_ns: int = MINUTE
-    check_deregister_interval_min_ns: int = MINUTE
-    check_reap_interval_ns: int = 30 * SECOND
-    sync_coordinate_interval_min_ns: int = 15 * SECOND
-    sync_coordinate_rate_target: float = 64.0
-    segment_limit: int = 64
-    segment_name_limit: int = 64
-    consul: Timing = Timing()
+    ae_interval_ns: Annotated[int, CONSTANT, flat("AEInterval")] = MINUTE
+    check_deregister_interval_min_ns: Annotated[int, CONSTANT] = MINUTE
+    check_reap_interval_ns: Annotated[int, CONSTANT] = 30 * SECOND
+    sync_coordinate_interval_min_ns: Annotated[int, CONSTANT] = 15 * SECOND
+    sync_coordinate_rate_target: Annotated[float, CONSTANT] = 64.0
+    segment_limit: Annotated[int, CONSTANT] = 64
+    segment_name_limit: Annotated[int, CONSTANT] = 64
+    consul: Annotated[Timing, CONSTANT] = Timing()
 
     # Keys that Consul does not have.
-    dev_mode: bool = False  # -dev
+    dev_mode: Annotated[bool, NO_KEY] = False  # -dev
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
-    plugin_dirs: tuple[str, ...] = ()  # -plugin-dir
+    plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()
 
     @property
@@ -346,6 +364,13 @@ class AgentConfig(_Keys, frozen=True):
         return tuple((getattr(self.addresses, face) or self.client_addr).split())
 
 
+_DEV_GOSSIP = {
+    "gossip_interval": "100ms",
+    "probe_interval": "100ms",
+    "probe_timeout": "100ms",
+    "suspicion_mult": 3,
+}
+
 #: The keys that -dev sets, in the form of a configuration file. Files and flags override them.
 DEV: dict[str, Any] = {
     "server": True,
@@ -356,18 +381,8 @@ DEV: dict[str, Any] = {
     "bind_addr": "127.0.0.1",
     "log_level": "DEBUG",
     "performance": {"raft_multiplier": 1},
-    "gossip_lan": {
-        "gossip_interval": "100ms",
-        "probe_interval": "100ms",
-        "probe_timeout": "100ms",
-        "suspicion_mult": 3,
-    },
-    "gossip_wan": {
-        "gossip_interval": "100ms",
-        "probe_interval": "100ms",
-        "probe_timeout": "100ms",
-        "suspicion_mult": 3,
-    },
+    "gossip_lan": _DEV_GOSSIP,
+    "gossip_wan": _DEV_GOSSIP,
 }
 
 #: Separate from `DEV`, because files cannot set mesh keys.

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from registry.cli.main import COMMANDS, longest_name
-from registry.config.key_table import KEYS, OWN_KEYS
+from registry.config.key_table import KEYS
 from registry.config.reload_plan import RELOADABLE
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -165,7 +165,7 @@ def test_documented_configuration_keys_exist() -> None:
     text = (DOCS / "compatibility.md").read_text()
     _, _, after = text.partition("\n## 4.4 ")
     documented = set(re.findall(r"(?m)^\| ([a-z_.]+) \|", after.partition("\n## 4.5 ")[0]))
-    assert documented - {"key"} <= KEYS.keys() | OWN_KEYS.keys()
+    assert documented - {"key"} <= KEYS.keys()
     _, _, after = text.partition("\n## 4.3 ")
     reloadable = set(re.findall(r"`([a-z_.]+)`", after.partition("\n\n")[2].partition("\n\n")[0]))
     assert reloadable == set(RELOADABLE) - {"acl.tokens"}  # there is no access control

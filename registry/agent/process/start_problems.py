@@ -17,8 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from registry.agent.process.logs import log_path, syslog_handler
-from registry.config.keys import KeyProblem
-from registry.config.mistakes import Mistakes
+from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.values import AgentConfig, UnixSockets
 
 #: Longest path of a Unix socket in bytes, without the null byte at its end.

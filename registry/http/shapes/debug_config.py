@@ -6,111 +6,27 @@ Consul's flat names (`SerfAdvertiseAddrLAN`), which clients of the API read.
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
 from registry import COMPATIBLE_VERSION
+from registry.config.key_table import KEYS, Key
 from registry.config.values import AgentConfig
 from registry.values.durations import format_duration
 
 _SECRET = re.compile(
     r"encrypt$|(^|_)(token|secret|password)s?$|^(master|agent|agent_master|default|replication)$"
 )
-_SHOWN_ANYWAY = frozenset({"enable_token_replication", "enable_token_persistence"})
 
 _INITIALS = frozenset(
     {"acl", "dns", "http", "https", "id", "ip", "json", "rpc", "tls", "ttl", "ui"}
 )
 _FLAT_INITIALS = _INITIALS | {"kv", "soa", "udp"}
-
-#: Consul's flat name, and the path of the setting that it shows, if `_SECTIONS` does not give it.
-_TABLE: Final = """
-ACLAgentMasterToken acl.tokens.agent_master
-ACLAgentToken acl.tokens.agent
-ACLDatacenter primary_datacenter
-ACLDefaultPolicy acl.default_policy
-ACLDisabledTTL acl.disabled_ttl_ns
-ACLDownPolicy acl.down_policy
-ACLEnableKeyListPolicy acl.enable_key_list_policy
-ACLEnableTokenPersistence acl.enable_token_persistence
-ACLMasterToken acl.tokens.master
-ACLPolicyTTL acl.policy_ttl_ns
-ACLReplicationToken acl.tokens.replication
-ACLRoleTTL acl.role_ttl_ns
-ACLToken acl.tokens.default
-ACLTokenReplication acl.enable_token_replication
-ACLTokenTTL acl.token_ttl_ns
-ACLsEnabled acl.enabled
-AEInterval ae_interval_ns
-AdvertiseAddrLAN advertise_addr
-AdvertiseAddrWAN advertise_addr_wan
-AllowWriteHTTPFrom http_config.allow_write_http_from
-CAFile ca_file
-CAPath ca_path
-DNSAltDomain alt_domain
-DNSDomain domain
-DNSNodeMetaTXT dns_config.enable_additional_node_meta_txt
-DNSPort ports.dns
-DNSRecursors recursors
-DisableHTTPUnprintableCharFilter disable_http_unprintable_char_filter
-EnableAgentTLSForChecks enable_agent_tls_for_checks
-EnableRemoteScriptChecks enable_script_checks
-EncryptKey encrypt
-GRPCPort ports.grpc
-HTTPBlockEndpoints http_config.block_endpoints
-HTTPPort ports.http
-HTTPResponseHeaders http_config.response_headers
-HTTPSPort ports.https
-HTTPUseCache http_config.use_cache
-LeaveDrainTime performance.leave_drain_time_ns
-LeaveOnTerm leave_on_terminate
-RPCHoldTimeout performance.rpc_hold_timeout_ns
-RPCProtocol protocol
-RPCRateLimit limits.rpc_rate
-ReconnectTimeoutLAN reconnect_timeout_ns
-ReconnectTimeoutWAN reconnect_timeout_wan_ns
-RetryJoinIntervalLAN retry_interval_ns
-RetryJoinIntervalWAN retry_interval_wan_ns
-RetryJoinLAN retry_join
-RetryJoinMaxAttemptsLAN retry_max
-RetryJoinMaxAttemptsWAN retry_max_wan
-RetryJoinWAN retry_join_wan
-SerfAllowedCIDRsLAN serf_lan_allowed_cidrs
-SerfAllowedCIDRsWAN serf_wan_allowed_cidrs
-SerfPortLAN ports.serf_lan
-SerfPortWAN ports.serf_wan
-ServerMode server
-ServerPort ports.server
-SessionTTLMin session_ttl_min_ns
-SkipLeaveOnInt skip_leave_on_interrupt
-StartJoinAddrsLAN start_join
-StartJoinAddrsWAN start_join_wan
-TranslateWANAddrs translate_wan_addrs
-UIContentPath ui_content_path
-UIDir ui_dir
-VerifyIncomingHTTPS verify_incoming_https
-VerifyIncomingRPC verify_incoming_rpc
-"""
-_KEYS: Final[Mapping[str, str]] = {
-    name: key for name, _, key in (line.partition(" ") for line in _TABLE.strip().splitlines())
-}
-
-#: Sections whose settings have flat names of one form: this prefix, and the key in CamelCase.
-_SECTIONS: Final[Mapping[str, str]] = {
-    "autopilot": "Autopilot",
-    "consul.coordinate": "ConsulCoordinate",
-    "consul.raft": "ConsulRaft",
-    "consul.server": "ConsulServer",
-    "dns_config": "DNS",
-    "gossip_lan": "GossipLAN",
-    "gossip_wan": "GossipWAN",
-    "limits": "",
-    "unix_sockets": "UnixSocket",
-}
 
 #: Settings of features that are not supported, with the values of an agent that does not use them.
 _ABSENT: Final[Mapping[str, Any]] = {
@@ -145,7 +61,7 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
     """Return the value of `DebugConfig`."""
     return {
         **shown_config(config),
-        **{name: _value_at(config, path) for name, path in _flat_names(config)},
+        **{name: _value_at(config, key.attribute) for name, key in sorted(_flat_names())},
         **_addresses(config),
         **_ABSENT,
         "Revision": "",
@@ -162,15 +78,14 @@ def shown_config(config: msgspec.Struct) -> dict[str, Any]:
     }
 
 
-def _flat_names(config: AgentConfig) -> list[tuple[str, str]]:
-    """Return Consul's flat names in order, each with the path of its setting."""
-    derived = [
-        (prefix + _camel(name.removesuffix("_ns"), _FLAT_INITIALS), f"{section}.{name}")
-        for section, prefix in _SECTIONS.items()
-        for name in attrgetter(section)(config).__struct_fields__
-    ]
-    stated = set(_KEYS.values())
-    return sorted([*_KEYS.items(), *(pair for pair in derived if pair[1] not in stated)])
+def _flat_names() -> Iterator[tuple[str, Key]]:
+    """Yield Consul's flat names, each with the key that it shows."""
+    for key in KEYS.values():
+        above, _, name = key.path.rpartition(".")
+        if key.flat_name and "*" not in key.flat_name:
+            yield key.flat_name, key
+        elif above and key.attribute and (pattern := KEYS[above].flat_name):
+            yield pattern.replace("*", _camel(name, _FLAT_INITIALS)), key
 
 
 def _value_at(config: AgentConfig, path: str) -> Any:
@@ -209,21 +124,15 @@ def _url(address: str, port: int, scheme: str = "tcp") -> str:
 def _shown(name: str, value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         return shown_config(value)
-    if name not in _SHOWN_ANYWAY and isinstance(value, str) and _SECRET.search(name):
+    if isinstance(value, str) and _SECRET.search(name):
         return "hidden" if value else ""
+    if name.endswith("_ns") and isinstance(value, dict):
+        return {subject: format_duration(item) for subject, item in value.items()}
     if name.endswith("_ns"):
-        return _durations(value)
+        return format_duration(value)
     if isinstance(value, tuple):
         return list(value)
-    if isinstance(value, float) and value in (float("inf"), float("-inf")):
-        return str(value)
-    return value
-
-
-def _durations(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {name: format_duration(item) for name, item in value.items()}
-    return format_duration(value)
+    return str(value) if value == math.inf else value
 
 
 def _camel(name: str, initials: frozenset[str] = _INITIALS) -> str:

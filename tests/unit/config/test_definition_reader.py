@@ -11,7 +11,7 @@ from registry.config.check_types import builtin_types
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.config.keys import KeyProblem
+from registry.config.mistakes import KeyProblem
 from registry.errors import ConfigError
 from registry.hooks import CheckField, CheckType
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
@@ -538,6 +538,8 @@ members = st.sampled_from(
 
 @given(st.dictionaries(members, anything, max_size=4) | anything, st.sampled_from(["file", "http"]))
 def test_any_value_is_read_or_rejected(mapping: Any, source: Any) -> None:
-    for read in (read_service, read_check, read_watch):
+    for read in (read_service, read_check):
         with contextlib.suppress(ConfigError):
             read(mapping, source=source)
+    with contextlib.suppress(ConfigError):
+        read_watch(mapping)

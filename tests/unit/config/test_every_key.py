@@ -23,7 +23,7 @@ from registry.agent.server_or_client import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
 from registry.config.flags import AgentFlags
-from registry.config.key_table import KEYS, OWN_KEYS, REFUSED, Key
+from registry.config.key_table import KEYS, Key
 from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
 from registry.config.settling import HostFacts
@@ -224,13 +224,8 @@ def load(values: dict[str, Any]) -> LoadedConfig:
 def keys_to_test() -> list[Key]:
     """Return all keys except objects, and except members of lists of objects, which the list
     covers."""
-    keys = {**KEYS, **OWN_KEYS}
-    lists = tuple(f"{key.path}." for key in keys.values() if key.kind.startswith("objects"))
-    return [
-        key
-        for key in keys.values()
-        if key.kind != "object" and key.path != REFUSED and not key.path.startswith(lists)
-    ]
+    lists = tuple(f"{key.path}." for key in KEYS.values() if key.kind.startswith("objects"))
+    return [key for key in KEYS.values() if key.kind != "object" and not key.path.startswith(lists)]
 
 
 def setting(key: Key, value: Any) -> dict[str, Any]:

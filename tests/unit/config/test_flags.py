@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
+from registry.config.decoding import decode
 from registry.config.flags import AGENT_FLAGS, agent_help, parse_agent_flags
-from registry.config.keys import decode
+from registry.config.mistakes import Mistakes
 from registry.errors import ConfigError
 from registry.goflags import HelpWanted
 
@@ -34,7 +35,9 @@ def test_a_flag_sets_a_known_key_of_its_type(entry: Any) -> None:
     value = example_of(entry.flag.convert)
     flags = parse_agent_flags([f"-{entry.flag.name}={value}"])
     assert bool(flags.values) == bool(entry.key)
-    decoded = decode(flags.values)  # raises when the key or its type is wrong
+    mistakes = Mistakes()
+    decoded = decode(flags.values, mistakes)
+    assert not mistakes.found
     assert bool(decoded.values or decoded.ignored) == bool(entry.key)
 
 

@@ -152,7 +152,6 @@ def test_the_formats_of_the_report() -> None:
         "service a: added, applied",
         "key ports.http: changed, needs restart (1 -> 2)",
     ]
-    assert report.summary() == "1 applied, 1 needs restart"
     assert report.plain() == {
         "Items": [
             {"Kind": "service", "Name": "a", "Change": "added", "Outcome": "applied", "Detail": ""},
@@ -166,7 +165,7 @@ def test_the_formats_of_the_report() -> None:
         ],
         "Warnings": ["careful"],
     }
-    assert ReloadReport().lines() == [ReloadReport().summary()] == ["nothing has changed"]
+    assert ReloadReport().lines() == ["nothing has changed"]
 
 
 def value_at(struct: Any, path: str) -> Any:

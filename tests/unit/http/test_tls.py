@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from registry.config.keys import KeyProblem
+from registry.config.mistakes import KeyProblem
 from registry.config.tls import server_context
 from registry.config.values import AgentConfig, LimitsConfig
 from registry.http.listening import HttpAddress

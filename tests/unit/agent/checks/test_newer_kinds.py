@@ -19,8 +19,9 @@ from registry.agent.checks.scheduler import Threshold, run_once
 from registry.agent.clock import LoopClock
 from registry.agent.http_clients import ClientTls, HttpClients
 from registry.config.check_types import check_key
+from registry.config.decoding import DefinitionOrigin
 from registry.config.definition_bodies import check_body
-from registry.config.definition_reader import DefinitionOrigin, read_check
+from registry.config.definition_reader import read_check
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND

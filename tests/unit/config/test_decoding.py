@@ -7,10 +7,22 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.config.key_table import KEYS, REFUSED
-from registry.config.keys import KeyProblem, decode
+from registry.config import decoding
+from registry.config.key_table import KEYS
 from registry.config.merging import flattened
+from registry.config.mistakes import KeyProblem, Mistakes
+from registry.config.unsupported import ignored_key_warnings
 from registry.config.values import DEV, AgentConfig
+
+#: A documented key that Consul rejects.
+REFUSED = "advertise_addr_wan_ipv6"
+
+
+def decode(mapping: dict[str, Any]) -> decoding.Decoded:
+    mistakes = Mistakes()
+    decoded = decoding.decode(mapping, mistakes)
+    mistakes.raise_any()
+    return decoded
 
 
 def test_the_table_is_complete() -> None:
@@ -50,8 +62,8 @@ def test_every_core_key_has_a_field() -> None:
 
 
 def test_every_field_has_a_key() -> None:
-    ours = {"dev_mode", "storage_engine", "plugin_dirs"}
-    for path in fields_of(AgentConfig).keys() - ours:
+    without_key = {"dev_mode", "plugin_dirs", REFUSED}
+    for path in fields_of(AgentConfig).keys() - without_key:
         assert path.removesuffix("_ns") in KEYS, path
 
 
@@ -212,13 +224,13 @@ def test_mesh_keys_are_ignored_with_a_warning() -> None:
         "connect.ca_config": {"a": {"b": 1}},
         "ports.grpc": 1,
     }
-    (line,) = decoded.warnings()
+    (line,) = list(ignored_key_warnings(decoded.ignored))
     assert line.endswith("ignored: connect.ca_config, connect.enabled, ports.grpc")
 
 
 def test_warnings_name_the_topmost_object_of_enterprise_keys() -> None:
     mapping = {"audit": {"enabled": True, "sink": {"f": {"name": "x"}}}, "segment": "s"}
-    assert decode(mapping).warnings() == [
+    assert list(ignored_key_warnings(decode(mapping).ignored)) == [
         f'"{key}" is a Consul Enterprise configuration and will have no effect'
         for key in ("audit", "segment")
     ]
@@ -228,6 +240,6 @@ def test_constants_are_ignored_with_a_warning() -> None:
     decoded = decode({"ae_interval": "1s", "consul": {"raft": {"election_timeout": "1s"}}})
     assert decoded.values == {}
     assert list(itertools.chain(decoded.ignored)) == ["ae_interval", "consul.raft.election_timeout"]
-    assert decoded.warnings() == [
+    assert list(ignored_key_warnings(decoded.ignored)) == [
         "constants of the program cannot be changed: ae_interval, consul.raft.election_timeout"
     ]
