@@ -202,6 +202,8 @@ def _ip(key: str, text: str) -> str:
 
 def _one_ip(key: str, text: str) -> str:
     words = text.split()
+    if not words:
+        raise KeyProblem(key, f"{key} cannot be empty")
     if any(word.startswith("unix://") for word in words):
         raise KeyProblem(key, f"{key} cannot be a unix socket")
     if len(words) > 1:

@@ -1067,6 +1067,7 @@ def test_redundant_flags_are_accepted(arguments: list[str], expected: tuple[bool
     ("flag", "reason"),
     [
         pytest.param("-bind=", "command line: bind_addr cannot be empty", id="bind"),
+        pytest.param("-advertise= ", "command line: advertise_addr cannot be empty", id="spaces"),
         pytest.param("-config-dir=", "the path is empty", id="directory"),
         pytest.param("-config-file=", "the path is empty", id="file"),
     ],
