@@ -172,8 +172,7 @@ class ServerRole(AgentRole):
         self.backend, self.datacenters = self.server, self.server.datacenters
         self.server.count = metrics.count
         self.server.count_query = metrics.counter("rpc.query").add
-        if self.server.network is not None:
-            self.server.network.rpc.count = metrics.count
+        self.server.network.rpc.count = metrics.count
         metrics.collectors.append(self._set_gauges)
 
     async def run(self) -> None:
@@ -232,9 +231,8 @@ class ServerRole(AgentRole):
             metrics.gauge("autopilot.failure_tolerance", report.failure_tolerance)
 
     async def _drain_clients(self, reason: str) -> None:
-        if self.server.network is not None:
-            self.server.network.rpc.announce_end(reason)
-            await self.server.network.rpc.drain()
+        self.server.network.rpc.announce_end(reason)
+        await self.server.network.rpc.drain()
 
     def close(self) -> None:
         self._store.close()

@@ -155,17 +155,17 @@ def decide(
         return Wait("no server that was found belongs to a cluster")
     alive = [server for server in servers if server.status is MemberStatus.ALIVE]
     for server in alive:
-        if server.id != own_id and (reason := _conflict(server, expect)):
+        if server.id != own_id and (reason := _flags_error(server, expect)):
             return Conflict(reason)
     return _decide_alone(own_id, expect, alive, answers)
 
 
-def _conflict(server: ServerMember, expect: int) -> str:
+def _flags_error(server: ServerMember, expect: int) -> str | None:
     if server.bootstrap:
         return f"{server.name} was started with -bootstrap, and this server with -bootstrap-expect"
     if server.expect and server.expect != expect:
         return f"{server.name} expects {server.expect} servers, and this server {expect}"
-    return ""
+    return None
 
 
 def _decide_alone(

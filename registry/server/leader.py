@@ -73,13 +73,12 @@ class LeaderDuties:
         self.reconciler = Reconciler(
             facts, machine, server.propose, driver, lambda: server.pool, self.autopilot.act_soon
         )
-        #: None without a network: every gossip claim about servers is accepted then.
-        self._confirmation: Confirmation | None = None
-        if (network := server.network) is not None:
-            connected_address = network.addresses.connected_address
-            self._confirmation = Confirmation(network.hello, driver, connected_address)
-            self._confirmation.on_found = self.reconciler.request_pass
-            self.reconciler.objection = self._confirmation.objection
+        network = server.network
+        self._confirmation = Confirmation(
+            network.hello, driver, network.addresses.connected_address
+        )
+        self._confirmation.on_found = self.reconciler.request_pass
+        self.reconciler.change_error = self._confirmation.change_error
         self._leading = asyncio.Event()
         self._ended = asyncio.Event()  # set when this leadership ends; each has its own
         self.timers = SessionTimers(
@@ -148,8 +147,7 @@ class LeaderDuties:
             group.create_task(self.autopilot.run())
             group.create_task(self._server.feed.lead())
             group.create_task(drop_abandoned(self._machine, self._server.propose))
-            if self._confirmation is not None:
-                group.create_task(self._confirmation.run())
+            group.create_task(self._confirmation.run())
 
     async def _keep_timers(self) -> None:
         """Start the timers of all sessions, now and after each restore of the state."""

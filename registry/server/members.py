@@ -12,8 +12,10 @@ from typing import Protocol
 import msgspec
 
 from registry import COMPATIBLE_VERSION
+from registry.errors import ServerTooOld
 from registry.membership import agent_tags
 from registry.membership.agent_tags import AgentTags, ServerTags, read_server
+from registry.raft.messages import Peer
 from registry.state.base import FEATURE_LEVEL
 from registry.values.members import Member, MemberStatus
 
@@ -76,6 +78,20 @@ def servers_of(members: Iterable[Member], datacenter: str) -> list[ServerMember]
     """The servers of a datacenter, whatever their status, without those in network segments."""
     found = (server_of(member) for member in members)
     return [s for s in found if s is not None and s.datacenter == datacenter and not s.segment]
+
+
+def validate_level(level: int, servers: Iterable[Peer], members: Iterable[ServerMember]) -> None:
+    """Raise `ServerTooOld` for the first server that is not known to have this feature level.
+
+    A cluster is upgraded server by server. A new command must not reach the log while one server
+    runs an older version, because that server could only stop. Each server announces its level in
+    its tags. Servers that are down count too: the gossip pool remembers their tags.
+    """
+    known = {member.id: member for member in members}
+    for server in servers:
+        member = known.get(server.id)
+        if member is None or member.feature_level < level:
+            raise ServerTooOld(server.id if member is None else member.name, level)
 
 
 def lone_server(

@@ -296,7 +296,7 @@ class Reconciler:
     #: Called after each new learner: dead servers may now go (R-63).
     on_server_added: Callable[[], None] = lambda: None
     #: Returns why a gossip claim is not accepted; see `registry.server.rpc.confirmation`.
-    objection: Callable[[ConfigChange], str] = lambda change: ""
+    change_error: Callable[[ConfigChange], str | None] = lambda change: None
     interval_s: float = PASS_INTERVAL_S
     retry_s: float = RETRY_S
     monotonic: Callable[[], float] = time.monotonic
@@ -412,7 +412,7 @@ class Reconciler:
         )
         if change is None:
             return True
-        if reason := self.objection(change):
+        if reason := self.change_error(change):
             logger.debug("ignored a gossip claim: member=%s reason=%s", member.name, reason)
             return isinstance(change, AddLearner)  # tried again when the server answers
         await self.consensus.change_configuration(change)
@@ -430,7 +430,7 @@ class Reconciler:
         if find_server(configuration, server.id) is not None:
             return True
         change = AddLearner(id=server.id, address=server.rpc_address, based_on=configuration.index)
-        return server.status is MemberStatus.ALIVE and not self.objection(change)
+        return server.status is MemberStatus.ALIVE and not self.change_error(change)
 
     async def _write(self, member: Member, command: Command) -> bool:
         """Propose the command. Returns False if it was refused."""

@@ -128,11 +128,8 @@ def read_peers(raw: bytes, known: Configuration, *, file: str) -> tuple[Peer, ..
     if len({type(peer) for peer in found}) > 1:
         raise ConfigError("either all servers are given by id and address, or none", file=file)
     servers = [_server(peer, known, file) for peer in found]
-    for what, values in (
-        ("id", [server.id for server in servers]),
-        ("address", [server.address for server in servers]),
-    ):
-        if len(set(values)) < len(values):
+    for what in ("id", "address"):
+        if len({getattr(server, what) for server in servers}) < len(servers):
             raise ConfigError(f"two servers have the same {what}", file=file)
     if not any(server.role is VotingRole.VOTER for server in servers):
         raise ConfigError("no server in it is a voter", file=file)
@@ -186,8 +183,10 @@ def _recover(
     if (pending := log.pending_install) is not None:
         machine.restore(FileSnapshots(snapshots).chunks(pending.id))
         log.finish_install(pending)
-    _apply_all(log, machine)
+    # Apply all entries on disk. Which ones are committed can no longer be found out.
     index = log.last_index()
+    while (applied := machine.applied_index) < index:
+        machine.apply(log.entries(applied + 1, index + 1, _APPLY_BYTES))
     term = log.term(index) or 0
     meta = SnapshotMeta(
         id=f"{term}-{index}",
@@ -205,10 +204,3 @@ def _recover(
         recovered.cluster_id,
         " ".join(server.id for server in servers),
     )
-
-
-def _apply_all(log: DiskLog, machine: Machine) -> None:
-    """Apply all entries on disk. Which ones are committed can no longer be found out."""
-    last = log.last_index()
-    while (applied := machine.applied_index) < last:
-        machine.apply(log.entries(applied + 1, last + 1, _APPLY_BYTES))

@@ -23,8 +23,6 @@ from registry.hooks import ChangeSink, KvValidator
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
-from registry.rpc.pool import Pool
-from registry.rpc.stream import Hello
 from registry.server.answers import ANSWERS
 from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.bootstrap import Bootstrap
@@ -32,8 +30,14 @@ from registry.server.change_feed import ChangeFeed, RowView
 from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.large_nodes import propose_in_groups
 from registry.server.leader import SESSION_COMMANDS, LeaderDuties
-from registry.server.levels import validate_level
-from registry.server.members import LonePool, MemberPool, ServerMember, host_port, servers_of
+from registry.server.members import (
+    LonePool,
+    MemberPool,
+    ServerMember,
+    host_port,
+    servers_of,
+    validate_level,
+)
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
 from registry.server.reconcile import LocalServerFacts
@@ -94,14 +98,13 @@ class Server:
         settings: ServerSettings,
         machine: StateMachine,
         driver: RaftDriver,
-        network: ServerNetwork | None = None,
+        network: ServerNetwork,
         *,
         sinks: Sequence[ChangeSink] = (),
         validators: Sequence[KvValidator] = (),
         show: RowView = msgspec.to_builtins,
     ) -> None:
-        """`network` is the network whose transport `driver` uses. With None, the server has no
-        peers and accepts no calls."""
+        """`network` is the network whose transport `driver` uses."""
         self.settings = settings
         self.machine = machine
         self.driver = driver
@@ -129,9 +132,10 @@ class Server:
             ask=lambda address: self._ask_at(address, PeersCall(confirmed=True)),
             remove=self._remove_former_entry,
         )
-        self._connections = network.pool if network else Pool(Hello("", ""))
+        #: The current address of a server by its id; the Raft configuration may not have it yet.
+        self.address_of = network.addresses.address_of
         facts, hold_s = settings.facts, settings.hold_timeout_s
-        self.forwarding = Forwarding(driver, self._connections, self.address_of, hold_s)
+        self.forwarding = Forwarding(driver, network.pool, self.address_of, hold_s)
         self.datacenters: DatacenterClients = DatacenterClients(
             facts.datacenter, facts.node_name, hold_s, lambda name: self.count(name)
         )
@@ -151,15 +155,13 @@ class Server:
         self.on_order: Callable[[str], None] = lambda node: None
         driver.on_role_change = self._role_changed
         driver.on_failure = self.reads.on_failure = lambda cause: self.on_failure(cause)
-        if network is not None:
-            network.transport.attach(driver)
-            network.rpc.serve(ServerCalls(self).handlers())
+        network.transport.attach(driver)
+        network.rpc.serve(ServerCalls(self).handlers())
 
     async def run(self) -> None:
         """Serve until cancelled. Raises `StorageError` if the store fails; the process must end."""
         async with task_group() as group:
-            if self.network is not None:
-                group.create_task(self.network.run())
+            group.create_task(self.network.run())
             group.create_task(self.driver.run())
             group.create_task(self.duties.run())
             group.create_task(self.bootstrap.run())
@@ -176,9 +178,8 @@ class Server:
 
     def attach(self, pool: MemberPool, wan: WanPool | None = None) -> None:
         """Follow these gossip pools from now on. Before, the pool contains only this server."""
-        if self.network is not None:
-            for member in pool.members():
-                self.network.member_changed(member)
+        for member in pool.members():
+            self.network.member_changed(member)
         self.pool = pool
         self.duties.reconciler.request_pass()
         self._members_changed()
@@ -187,8 +188,7 @@ class Server:
 
     def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
-        if self.network is not None:
-            self.network.member_changed(member)
+        self.network.member_changed(member)
         self.duties.reconciler.member_changed(member)
         self._members_changed()
 
@@ -203,7 +203,7 @@ class Server:
 
     async def _ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address."""
-        return await call.send(await self._connections.connect(address))
+        return await call.send(await self.network.pool.connect(address))
 
     async def _remove_former_entry(self, address: str) -> None:
         async with asyncio.timeout(self.settings.hold_timeout_s):
@@ -294,13 +294,6 @@ class Server:
         if isinstance(call, LeaderCall) and not call.hop:
             return await self.forwarding.to_leader(call, answer)
         return await answer()
-
-    def address_of(self, server_id: str) -> str:
-        """The current address of a server, which the Raft configuration may not have yet."""
-        if self.network is not None:
-            return self.network.addresses.address_of(server_id)
-        servers = self.driver.configuration.servers
-        return next((server.address for server in servers if server.id == server_id), "")
 
     @property
     def has_others(self) -> bool:

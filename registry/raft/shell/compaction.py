@@ -34,7 +34,7 @@ from registry.raft.core import RaftCore
 from registry.raft.messages import AnyMessage, SnapshotMeta, SnapshotReply
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
-from registry.raft.shell.leader_snapshots import Leadership, LeaderSnapshots, throttled
+from registry.raft.shell.leader_snapshots import LeaderSnapshots, throttled
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.streaming import Receiving
 from registry.storage.store import Staged
@@ -99,7 +99,7 @@ class Compaction:
             return
         if self._sent is None or self._sent.leadership.is_over:
             self.leadership_lost()
-            self._sent = LeaderSnapshots(core, self._parts, self._sending_finished)
+            self._sent = LeaderSnapshots(core, self._parts, self._inbox)
         self._sent.send_to(peers, self._tasks)
 
     def leadership_lost(self) -> None:
@@ -111,16 +111,6 @@ class Compaction:
     def drop_snapshot(self, meta: SnapshotMeta) -> None:
         """Delete the snapshot's file. A restart needs it until the installation is durable."""
         self._parts.executor.submit(self._parts.snapshots.drop, meta.id)
-
-    def _sending_finished(
-        self, leadership: Leadership, peer: str, delivered: bool, index: int
-    ) -> None:
-        def tell() -> None:
-            # A later leadership has its own transfer to this peer.
-            if not leadership.is_over:
-                self._core().snapshot_finished(peer, delivered, index)
-
-        self._inbox.submit(tell)
 
     # -- cutting the log ---------------------------------------------------------------------
 

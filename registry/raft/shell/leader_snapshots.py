@@ -26,6 +26,7 @@ from registry.raft.messages import (
     SnapshotReply,
 )
 from registry.raft.ready import RaftRole
+from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.snapshots import new_snapshot_id, write_snapshot
 from registry.raft.shell.streaming import Sending
@@ -55,17 +56,11 @@ class Leadership:
 class LeaderSnapshots:
     """The snapshot transfers of one leadership, one task per peer."""
 
-    def __init__(
-        self,
-        core: RaftCore,
-        parts: ShellParts,
-        finished: Callable[[Leadership, str, bool, int], None],
-    ) -> None:
-        """`finished(leadership, peer, delivered, index)` is called at the end of each transfer."""
+    def __init__(self, core: RaftCore, parts: ShellParts, inbox: Inbox) -> None:
         self.leadership = Leadership(core)
-        self._cluster_id = core.config.cluster_id
+        self._core = core
         self._parts = parts
-        self._finished = finished
+        self._inbox = inbox
         self._is_over = False  # read by the thread that writes the snapshot
         self._writing = asyncio.Lock()
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -123,7 +118,12 @@ class LeaderSnapshots:
             self.pins.pop(peer, None)
             self._sendings.pop(peer, None)
             del self._tasks[peer]
-        self._finished(self.leadership, peer, delivered, index)
+
+        def report() -> None:
+            if not self.leadership.is_over:  # a later leadership has its own transfer to this peer
+                self._core.snapshot_finished(peer, delivered, index)
+
+        self._inbox.submit(report)
 
     def _new_sending(self, peer: str, meta: SnapshotMeta) -> Sending:
         parts, leadership = self._parts, self.leadership
@@ -135,7 +135,7 @@ class LeaderSnapshots:
                 sender=parts.server_id,
                 receiver=peer,
                 term=leadership.term,
-                cluster_id=self._cluster_id,
+                cluster_id=self._core.config.cluster_id,
                 meta=meta,
                 offset=offset,
                 data=data,
@@ -162,11 +162,11 @@ class LeaderSnapshots:
                 term=term,
                 configuration=parts.log.configuration_at(index),
             )
-            in_use = frozenset(sending.meta.id for sending in self._sendings.values())
-            return await self._write(meta, in_use)
+            return await self._write(meta)
 
-    async def _write(self, meta: SnapshotMeta, in_use: frozenset[str]) -> SnapshotMeta:
+    async def _write(self, meta: SnapshotMeta) -> SnapshotMeta:
         parts = self._parts
+        in_use = frozenset(sending.meta.id for sending in self._sendings.values())
         view = parts.store.snapshot()
 
         def write() -> SnapshotMeta:

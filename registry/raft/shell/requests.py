@@ -46,20 +46,12 @@ class Waiters(list[asyncio.Future[None]]):
 
 @dataclass(slots=True)
 class _Proposal:
-    """A command that is not appended yet, and the future for its result."""
+    """A command, and the future for its result."""
 
     data: bytes
     kind: EntryKind
     future: asyncio.Future[Any]
-
-
-@dataclass(slots=True)
-class _Appended:
-    """The future for the result of an appended entry, and the entry's term."""
-
-    term: int
-    size: int
-    future: asyncio.Future[Any]
+    term: int = 0  # of its entry, once it is appended
 
 
 class Proposals:
@@ -74,7 +66,7 @@ class Proposals:
     def __init__(self, settings: RaftSettings) -> None:
         self._settings = settings
         self._waiting: list[_Proposal] = []
-        self._appended: dict[int, _Appended] = {}  # by index
+        self._appended: dict[int, _Proposal] = {}  # by index
         self._bytes = 0  # of the waiting and the appended proposals
 
     def add(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
@@ -104,11 +96,12 @@ class Proposals:
                     fail(proposal.future, error)
                 continue
             for proposal, (term, index) in zip(batch, positions, strict=True):
-                self._appended[index] = _Appended(term, len(proposal.data), proposal.future)
+                proposal.term = term
+                self._appended[index] = proposal
 
     def expect(self, term: int, index: int, future: asyncio.Future[Any]) -> None:
         """Resolve `future` when the entry with this term and index is applied."""
-        self._appended[index] = _Appended(term, 0, future)
+        self._appended[index] = _Proposal(b"", EntryKind.CONFIGURATION, future, term)
 
     def answer(
         self, entries: Sequence[Entry], results: Sequence[Any], leader_id: str | None
@@ -118,7 +111,7 @@ class Proposals:
             appended = self._appended.pop(entry.index, None)
             if appended is None:
                 continue
-            self._bytes -= appended.size
+            self._bytes -= len(appended.data)
             if appended.future.done():
                 continue  # the caller was cancelled
             if appended.term == entry.term:
@@ -131,7 +124,7 @@ class Proposals:
     def fail_appended(self, reason: str) -> None:
         """Fail the appended proposals: this server will not learn their outcome."""
         for appended in self._appended.values():
-            self._bytes -= appended.size
+            self._bytes -= len(appended.data)
             fail(appended.future, OutcomeUnknown(f"outcome unknown: {reason}"))
         self._appended.clear()
 

@@ -59,14 +59,14 @@ class FirstSlice:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Like `Reader.scan`, but raises `TakesLong` when the slice is over."""
         if self._look_s:
-            self._check()
+            self._look_at_clock()
         else:
             self._look_s = time.perf_counter() + FIRST_SLICE_S
             self._ends_s = time.thread_time() + FIRST_SLICE_S
         pairs = self._scan(start, stop, reverse=reverse, limit=limit)
         return pairs if limit == 1 else self._within_slice(pairs)
 
-    def _check(self) -> None:
+    def _look_at_clock(self) -> None:
         now_s = time.perf_counter()
         if now_s > self._look_s:
             left_s = self._ends_s - time.thread_time()
@@ -78,7 +78,7 @@ class FirstSlice:
         for number, pair in enumerate(pairs, 1):
             yield pair
             if not number % _ROWS_PER_LOOK:
-                self._check()
+                self._look_at_clock()
 
 
 class PacedReader:

@@ -69,21 +69,21 @@ class Confirmation:
         #: Called when a server has answered for the first time.
         self.on_found: Callable[[], None] = lambda: None
 
-    def objection(self, change: ConfigChange) -> str:
-        """Why this change must not be made now, or "" if it may."""
+    def change_error(self, change: ConfigChange) -> str | None:
+        """Why this change must not be made now, or None if it may."""
         if isinstance(change, AddLearner | ChangeAddress):
-            return self._objection_to_address(change)
+            return self._address_error(change)
         if is_responding(self.consensus.followers().get(change.id)):
             return "it still answers"
-        return ""
+        return None
 
-    def _objection_to_address(self, change: AddLearner | ChangeAddress) -> str:
+    def _address_error(self, change: AddLearner | ChangeAddress) -> str | None:
         wanted = (change.id, change.address)
         if wanted in self._found or change.id == self.hello.server_id:
-            return ""
+            return None
         if isinstance(change, ChangeAddress):
             is_there = self.connected_address(change.id) == change.address
-            return "" if is_there else "raft is not connected there"
+            return None if is_there else "raft is not connected there"
         servers = self.consensus.configuration.servers
         if sum(server.role is VotingRole.LEARNER for server in servers) >= LEARNERS_MAX:
             return f"there are {LEARNERS_MAX} learners already"

@@ -103,12 +103,12 @@ class Identification:
 
         Returns "" if it is, else the reason for the refusal.
         """
-        reason = await self._objection(hello, host)
+        reason = await self._caller_error(hello, host)
         if reason:
             self._log(host, reason)
-        return reason
+        return reason or ""
 
-    async def _objection(self, hello: Hello, host: str) -> str:
+    async def _caller_error(self, hello: Hello, host: str) -> str | None:
         server_id = hello.server_id
         if server_id == self._server_id:
             return f"the caller from {host} has the id of this server: is it a copy of its disk?"
@@ -122,7 +122,7 @@ class Identification:
             where = f"does not answer at {address}" if address else "is not known here"
             return f"server {server_id!r} {where}, so the caller from {host} cannot be verified"
         if has_dialled:
-            return ""
+            return None
         return (
             f"server {server_id!r} is at {self._addresses.address_of(server_id)} and did not call; "
             f"the caller from {host} has its id: is that a copy of its disk?"

@@ -59,19 +59,20 @@ async def test_a_new_server_is_accepted_after_it_has_answered() -> None:
         found = asyncio.Event()
         confirmation.on_found = found.set
         change = AddLearner(id="id-b", address=address, based_on=1)
-        assert confirmation.objection(change) == "it has not answered yet"
+        assert confirmation.change_error(change) == "it has not answered yet"
         await found.wait()
-        assert confirmation.objection(change) == ""
-        assert confirmation.objection(AddLearner(id="id-b", address=SILENT, based_on=1))
+        assert confirmation.change_error(change) is None
+        assert confirmation.change_error(AddLearner(id="id-b", address=SILENT, based_on=1))
 
 
 def test_a_new_address_is_accepted_when_raft_is_connected_there() -> None:
     change = ChangeAddress(id="id-b", address="10.0.0.2:8300", based_on=1)
-    assert make(connected_address="10.0.0.2:8300").objection(change) == ""
+    assert make(connected_address="10.0.0.2:8300").change_error(change) is None
     assert (
-        make(connected_address="10.0.0.1:8300").objection(change) == "raft is not connected there"
+        make(connected_address="10.0.0.1:8300").change_error(change)
+        == "raft is not connected there"
     )
-    assert make().objection(change) == "raft is not connected there"
+    assert make().change_error(change) == "raft is not connected there"
 
 
 async def test_an_address_where_another_server_answers_is_refused() -> None:
@@ -82,32 +83,32 @@ async def test_an_address_where_another_server_answers_is_refused() -> None:
         wrong = AddLearner(id="id-c", address=address, based_on=1)
         for number in range(2000):
             nobody = f"127.0.0.1:{1 + number % 9}"
-            confirmation.objection(AddLearner(id=f"{number}", address=nobody, based_on=1))
-        assert confirmation.objection(wrong)
-        confirmation.objection(AddLearner(id="id-b", address=address, based_on=1))
+            confirmation.change_error(AddLearner(id=f"{number}", address=nobody, based_on=1))
+        assert confirmation.change_error(wrong)
+        confirmation.change_error(AddLearner(id="id-b", address=address, based_on=1))
         await found.wait()
-        assert confirmation.objection(wrong)
+        assert confirmation.change_error(wrong)
 
 
 def test_the_number_of_learners_is_limited() -> None:
     learners = [Peer(f"{n}", f"10.0.0.1:{n}", VotingRole.LEARNER) for n in range(LEARNERS_MAX)]
     confirmation = make(Consensus(Configuration(tuple(learners), 1)))
     change = AddLearner(id="id-b", address=SILENT, based_on=1)
-    assert confirmation.objection(change) == "there are 16 learners already"
+    assert confirmation.change_error(change) == "there are 16 learners already"
 
 
 @pytest.mark.parametrize(
     ("view", "expected"),
     [
-        pytest.param(None, "", id="not-followed"),
-        pytest.param(FollowerView(0, 0, 0, True), "", id="never-heard"),
-        pytest.param(FollowerView(9, 1, 5000, True), "", id="silent"),
+        pytest.param(None, None, id="not-followed"),
+        pytest.param(FollowerView(0, 0, 0, True), None, id="never-heard"),
+        pytest.param(FollowerView(9, 1, 5000, True), None, id="silent"),
         pytest.param(FollowerView(9, 1, 0, True), "it still answers", id="answers"),
     ],
 )
 def test_a_server_is_removed_only_when_it_stops_answering(
-    view: FollowerView | None, expected: str
+    view: FollowerView | None, expected: str | None
 ) -> None:
     seen = {"id-b": view} if view else {}
     confirmation = make(Consensus(seen=seen))
-    assert confirmation.objection(Remove(id="id-b", based_on=1)) == expected
+    assert confirmation.change_error(Remove(id="id-b", based_on=1)) == expected

@@ -17,6 +17,7 @@ from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
 from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
+from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
@@ -58,7 +59,20 @@ def server_on(store: MemoryStore) -> Server:
         transport=LocalNetwork().transport(ME),
         settings=RaftSettings(election_timeout_ms=200),
     )
-    return Server(ServerSettings(facts), machine, driver)
+    network = ServerNetwork(
+        NetworkSettings(
+            datacenter="dc1",
+            node_name="a",
+            server_id=ME,
+            bind_host="127.0.0.1",
+            port=0,
+            advertise_host=facts.address,
+        )
+    )
+    network.bind()
+    server = Server(ServerSettings(facts), machine, driver, network)
+    server.duties.reconciler.change_error = lambda change: None  # the other servers do not exist
+    return server
 
 
 @asynccontextmanager
@@ -106,7 +120,7 @@ async def test_a_leader_follows_the_attached_gossip_pool() -> None:
 
 async def test_a_moved_server_updates_its_address() -> None:
     async with one_server(started_at="10.9.9.9:8300") as server:
-        await until(lambda: server.address_of(server.driver.leader_id) == "10.0.0.1:8300")
+        await until(lambda: server.driver.configuration.servers[0].address == "10.0.0.1:8300")
         assert server.driver.configuration.servers[0].role is VotingRole.VOTER
 
 

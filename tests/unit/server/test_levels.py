@@ -7,8 +7,7 @@ import pytest
 from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
-from registry.server.levels import validate_level
-from registry.server.members import servers_of
+from registry.server.members import servers_of, validate_level
 from registry.values.members import Member, MemberStatus
 from support.pool import server_id
 
