@@ -42,6 +42,7 @@ class _Page:
     values: list[bytes] = field(default_factory=list)
 
 
+@dataclass(slots=True)
 class _Pages:
     """All pages of one view, in key order.
 
@@ -49,11 +50,9 @@ class _Pages:
     first page may be empty.
     """
 
-    __slots__ = ("firsts", "pages")
-
-    def __init__(self, firsts: list[bytes], pages: list[_Page]) -> None:
-        self.firsts = firsts
-        self.pages = pages
+    firsts: list[bytes]
+    pages: list[_Page]
+    epoch: int = 0
 
     def get(self, key: bytes) -> bytes | None:
         page = self.pages[bisect_right(self.firsts, key) - 1]
@@ -74,6 +73,79 @@ class _Pages:
             end = len(page.keys) if stop is None else bisect_left(page.keys, stop)
             pairs = zip(page.keys[begin:end], page.values[begin:end], strict=True)
             yield from reversed(list(pairs)) if reverse else pairs
+
+    def insert(self, pages: list[_Page]) -> None:
+        """Insert pages into a range in which the store has no keys."""
+        number = bisect_right(self.firsts, pages[0].keys[0]) - 1
+        page = self._writable(number)
+        at = bisect_left(page.keys, pages[0].keys[0])
+        if at < len(page.keys):
+            pages = [*pages, _Page(self.epoch, page.keys[at:], page.values[at:])]
+            del page.keys[at:], page.values[at:]
+        # Only the first page may be empty.
+        begin = number if number and not page.keys else number + 1
+        self.firsts[begin : number + 1] = [each.keys[0] for each in pages]
+        self.pages[begin : number + 1] = pages
+        if (behind := begin + len(pages)) < len(self.pages):
+            # The next page may have started within the deleted range.
+            self.firsts[behind] = self.pages[behind].keys[0]
+
+    def put(self, key: bytes, value: bytes) -> None:
+        number = bisect_right(self.firsts, key) - 1
+        page = self._writable(number)
+        at = bisect_left(page.keys, key)
+        if at < len(page.keys) and page.keys[at] == key:
+            page.values[at] = value
+            return
+        page.keys.insert(at, key)
+        page.values.insert(at, value)
+        if len(page.keys) > _PAGE_KEYS_MAX:
+            self._split(number, at)
+
+    def _split(self, number: int, at: int) -> None:
+        page = self.pages[number]
+        # Inserting in ascending order then leaves full pages instead of half-full ones.
+        ascending = number == len(self.pages) - 1 and at == len(page.keys) - 1
+        cut = at if ascending else len(page.keys) // 2
+        upper = _Page(self.epoch, page.keys[cut:], page.values[cut:])
+        del page.keys[cut:], page.values[cut:]
+        self.firsts.insert(number + 1, upper.keys[0])
+        self.pages.insert(number + 1, upper)
+
+    def delete(self, key: bytes) -> None:
+        number = bisect_right(self.firsts, key) - 1
+        keys = self.pages[number].keys
+        at = bisect_left(keys, key)
+        if at < len(keys) and keys[at] == key:
+            self._cut(number, at, at + 1)
+
+    def delete_range(self, start: bytes, stop: bytes) -> None:
+        if start >= stop:
+            return
+        low = bisect_right(self.firsts, start) - 1
+        high = bisect_left(self.firsts, stop) - 1  # the last page with keys of the range
+        if high > low:
+            self._cut(high, 0, bisect_left(self.pages[high].keys, stop))
+            del self.firsts[low + 1 : high], self.pages[low + 1 : high]
+        keys = self.pages[low].keys
+        self._cut(low, bisect_left(keys, start), bisect_left(keys, stop))
+
+    def _cut(self, number: int, begin: int, end: int) -> None:
+        """Remove the keys at `begin <= position < end`. Removes the page if it becomes empty."""
+        if begin == end:
+            return
+        if number and end - begin == len(self.pages[number].keys):
+            del self.firsts[number], self.pages[number]
+            return
+        page = self._writable(number)
+        del page.keys[begin:end], page.values[begin:end]
+
+    def _writable(self, number: int) -> _Page:
+        """The page, copied first if a snapshot may share it."""
+        page = self.pages[number]
+        if page.epoch != self.epoch:
+            page = self.pages[number] = _Page(self.epoch, page.keys[:], page.values[:])
+        return page
 
 
 class _View:
@@ -110,8 +182,6 @@ class _View:
 class _StagedPages:
     """Staged pages, which no view includes yet."""
 
-    __slots__ = ("pages",)
-
     def __init__(self) -> None:
         self.pages: list[_Page] = []
 
@@ -128,22 +198,21 @@ class _StagedPages:
 class MemoryStore(_View):
     """A store that loses everything when it is closed; `sync` has no effect."""
 
-    __slots__ = ("_epoch", "_snapshots")
+    __slots__ = ("_snapshots",)
 
     def __init__(self) -> None:
-        self._epoch = 0
         self._snapshots: WeakSet[_View] = WeakSet()
         super().__init__(_Pages([b""], [_Page(0)]))
 
     def write(self, batch: Batch) -> None:
-        self._open()
+        view = self._open()
         for kind, key, value in batch.operations:
             if kind == Batch.PUT:
-                self._put(key, value)
+                view.put(key, value)
             elif kind == Batch.DELETE:
-                self._delete(key)
+                view.delete(key)
             else:
-                self._delete_range(key, value)
+                view.delete_range(key, value)
 
     def sync(self) -> None:
         self._open()
@@ -166,18 +235,19 @@ class MemoryStore(_View):
         self.write(before)
         if not staged.pages:
             return
+        view = self._open()
         start, stop = staged.pages[0].keys[0], staged.pages[-1].keys[-1] + b"\x00"
         left = list(self.scan(start, stop))  # keys that `before` did not delete: very few
-        self._delete_range(start, stop)
-        self._insert(staged.pages)
+        view.delete_range(start, stop)
+        view.insert(staged.pages)
         staged.discard()
         for key, value in left:
             if self.get(key) is None:
-                self._put(key, value)
+                view.put(key, value)
 
     def snapshot(self) -> _View:
         view = self._open()
-        self._epoch += 1
+        view.epoch += 1
         snapshot = _View(_Pages(view.firsts[:], view.pages[:]))
         self._snapshots.add(snapshot)
         return snapshot
@@ -186,83 +256,3 @@ class MemoryStore(_View):
         for snapshot in list(self._snapshots):
             snapshot.close()
         super().close()
-
-    def _insert(self, pages: list[_Page]) -> None:
-        """Insert pages into a range in which the store has no keys."""
-        view = self._open()
-        number = bisect_right(view.firsts, pages[0].keys[0]) - 1
-        page = self._writable(number)
-        at = bisect_left(page.keys, pages[0].keys[0])
-        if at < len(page.keys):
-            pages = [*pages, _Page(self._epoch, page.keys[at:], page.values[at:])]
-            del page.keys[at:], page.values[at:]
-        # Only the first page may be empty.
-        begin = number if number and not page.keys else number + 1
-        view.firsts[begin : number + 1] = [each.keys[0] for each in pages]
-        view.pages[begin : number + 1] = pages
-        if (behind := begin + len(pages)) < len(view.pages):
-            # The next page may have started within the deleted range.
-            view.firsts[behind] = view.pages[behind].keys[0]
-
-    def _put(self, key: bytes, value: bytes) -> None:
-        view = self._open()
-        number = bisect_right(view.firsts, key) - 1
-        page = self._writable(number)
-        at = bisect_left(page.keys, key)
-        if at < len(page.keys) and page.keys[at] == key:
-            page.values[at] = value
-            return
-        page.keys.insert(at, key)
-        page.values.insert(at, value)
-        if len(page.keys) > _PAGE_KEYS_MAX:
-            self._split(number, at)
-
-    def _split(self, number: int, at: int) -> None:
-        view = self._open()
-        page = view.pages[number]
-        # Inserting in ascending order then leaves full pages instead of half-full ones.
-        ascending = number == len(view.pages) - 1 and at == len(page.keys) - 1
-        cut = at if ascending else len(page.keys) // 2
-        upper = _Page(self._epoch, page.keys[cut:], page.values[cut:])
-        del page.keys[cut:], page.values[cut:]
-        view.firsts.insert(number + 1, upper.keys[0])
-        view.pages.insert(number + 1, upper)
-
-    def _delete(self, key: bytes) -> None:
-        view = self._open()
-        number = bisect_right(view.firsts, key) - 1
-        keys = view.pages[number].keys
-        at = bisect_left(keys, key)
-        if at < len(keys) and keys[at] == key:
-            self._cut(number, at, at + 1)
-
-    def _delete_range(self, start: bytes, stop: bytes) -> None:
-        if start >= stop:
-            return
-        view = self._open()
-        low = bisect_right(view.firsts, start) - 1
-        high = bisect_left(view.firsts, stop) - 1  # the last page with keys of the range
-        if high > low:
-            self._cut(high, 0, bisect_left(view.pages[high].keys, stop))
-            del view.firsts[low + 1 : high], view.pages[low + 1 : high]
-        keys = view.pages[low].keys
-        self._cut(low, bisect_left(keys, start), bisect_left(keys, stop))
-
-    def _cut(self, number: int, begin: int, end: int) -> None:
-        """Remove the keys at `begin <= position < end`. Removes the page if it becomes empty."""
-        if begin == end:
-            return
-        view = self._open()
-        if number and end - begin == len(view.pages[number].keys):
-            del view.firsts[number], view.pages[number]
-            return
-        page = self._writable(number)
-        del page.keys[begin:end], page.values[begin:end]
-
-    def _writable(self, number: int) -> _Page:
-        """The page, copied first if a snapshot may share it."""
-        view = self._open()
-        page = view.pages[number]
-        if page.epoch != self._epoch:
-            page = view.pages[number] = _Page(self._epoch, page.keys[:], page.values[:])
-        return page

@@ -32,12 +32,12 @@ translated to our errors here.
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import threading
-import zlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
 from itertools import count, islice
 from pathlib import Path
 from typing import Any
@@ -63,11 +63,12 @@ from rocksdict import (
 from registry.errors import Corrupt, DiskFull, Locked, StorageError
 from registry.private_files import make_private_directory
 from registry.storage.format import check_format
-from registry.storage.keys import decode_u64, encode_u64
 from registry.storage.store import Batch, Staged
-from registry.storage.wal import Tear, cut, find_tear, log_files, sync_directory
+from registry.storage.wal import SyncedFile, Tear, cut, find_tear, log_files, sync_directory
 
 logger = logging.getLogger("registry.storage")
+
+_Pair = tuple[bytes, bytes]
 
 MIB = 1024 * 1024
 
@@ -91,7 +92,6 @@ _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 128, MIB
 # writes at twenty.
 _STAGED_BYTES_MAX = 256 * MIB
 
-_SYNCED_FILE = "SYNCED"
 _STAGED_FILES = "STAGED-"
 
 _FULL = ("No space left on device", "Disk quota exceeded", "File too large")
@@ -113,8 +113,10 @@ def translate(error: Exception, directory: Path) -> StorageError:
         return DiskFull(
             f"{where}: no room left on the device: free some space, then start again ({text})"
         )
-    if any(part in text for part in _LOCKED):
-        return _locked(directory)
+    if isinstance(error, BlockingIOError) or any(part in text for part in _LOCKED):
+        return Locked(
+            f"{where}: in use by another process: stop that one, or choose another directory"
+        )
     if any(part in text for part in _DENIED):
         return StorageError(
             f"{where}: cannot be read and written by this user: change its owner or permissions, "
@@ -168,58 +170,6 @@ def _options(recovery: DBRecoveryMode) -> Options:
     return options
 
 
-class _Synced:
-    """The file `SYNCED`: the sequence number up to which the log is known to be durable.
-
-    It has eight bytes of number and four of CRC-32, in one sector. The process that has the store
-    open for writing holds the lock on it. The file is empty until the first opening succeeds, and
-    is then synced once with its directory. So only damage can make it unreadable later.
-    """
-
-    __slots__ = ("_file", "number")
-
-    def __init__(self, directory: Path) -> None:
-        path = directory / _SYNCED_FILE
-        self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            os.close(self._file)
-            if isinstance(error, BlockingIOError):
-                raise _locked(directory) from error
-            raise
-        #: The last number written; None if the file is new or damaged.
-        self.number = self.parse(os.pread(self._file, 13, 0))
-
-    def note(self, sequence: int) -> None:
-        self.number = sequence
-        raw = encode_u64(sequence)
-        os.pwrite(self._file, raw + zlib.crc32(raw).to_bytes(4, "big"), 0)
-
-    def begin(self, directory: Path) -> None:
-        """Write a first number after a successful opening, if there is none."""
-        if self.number is None:
-            self.note(0)
-            os.fsync(self._file)
-            sync_directory(directory)
-
-    def close(self) -> None:
-        os.close(self._file)
-
-    @staticmethod
-    def parse(raw: bytes) -> int | None:
-        number, check = raw[:8], raw[8:]
-        return decode_u64(number) if check == zlib.crc32(number).to_bytes(4, "big") else None
-
-    @classmethod
-    def read(cls, directory: Path) -> int | None:
-        """The number, read without the lock; None if it is missing or damaged."""
-        try:
-            return cls.parse((directory / _SYNCED_FILE).read_bytes())
-        except FileNotFoundError:
-            return None
-
-
 def _finish_table(writer: Any, path: Path) -> None:
     """Sync a new table, and read it once: RocksDB has told the kernel to forget its pages.
 
@@ -232,13 +182,6 @@ def _finish_table(writer: Any, path: Path) -> None:
         writer.finish()
         while file.read(MIB):
             pass
-
-
-def _locked(directory: Path) -> Locked:
-    return Locked(
-        f"data directory {directory}: in use by another process: stop that one, or choose "
-        "another directory"
-    )
 
 
 def _prepare(directory: Path, *, read_only: bool) -> None:
@@ -255,16 +198,13 @@ def _prepare(directory: Path, *, read_only: bool) -> None:
         raise PermissionError(13, "Permission denied")
 
 
+@dataclass(frozen=True, slots=True)
 class _Opening:
     """One attempt to open a directory, with the recovery described at the top of this file."""
 
-    __slots__ = ("access", "directory", "read_only", "synced")
-
-    def __init__(self, directory: Path, synced: int | None, *, read_only: bool) -> None:
-        self.directory = directory
-        self.synced = synced
-        self.read_only = read_only
-        self.access = AccessType.read_only(False) if read_only else AccessType.read_write()
+    directory: Path
+    synced: int | None
+    read_only: bool
 
     def run(self) -> Rdict:
         """Open the database. Raises rocksdict's errors, or ours."""
@@ -272,7 +212,7 @@ class _Opening:
         if tear is not None:
             self._cut(tear)
         try:
-            database = self._opened(DBRecoveryMode.absolute_consistency(), self.access)
+            database = self._opened(DBRecoveryMode.absolute_consistency(), read_only=self.read_only)
         except Exception as error:
             if not isinstance(translate(error, self.directory), Corrupt):
                 raise
@@ -280,7 +220,7 @@ class _Opening:
             if self.synced is None or reached < self.synced:
                 raise
             self._log_cut(reached)
-            return self._opened(DBRecoveryMode.point_in_time(), self.access)
+            return self._opened(DBRecoveryMode.point_in_time(), read_only=self.read_only)
         # A missing log, or one cut exactly between two batches, passes all checks so far.
         reached = database.latest_sequence_number()
         if self.synced is not None and reached < self.synced:
@@ -309,13 +249,11 @@ class _Opening:
 
     def _inspect(self, look: Callable[[Rdict], int]) -> int:
         """Return `look(database)` for the directory opened read-only in *point in time* mode."""
-        database = self._opened(DBRecoveryMode.point_in_time(), AccessType.read_only(False))
-        try:
+        with closing(self._opened(DBRecoveryMode.point_in_time(), read_only=True)) as database:
             return look(database)
-        finally:
-            database.close()
 
-    def _opened(self, recovery: DBRecoveryMode, access: AccessType) -> Rdict:
+    def _opened(self, recovery: DBRecoveryMode, *, read_only: bool) -> Rdict:
+        access = AccessType.read_only(False) if read_only else AccessType.read_write()
         return Rdict(str(self.directory), _options(recovery), access_type=access)
 
     def _corrupt(self, reached: int) -> Corrupt:
@@ -328,6 +266,18 @@ class _Opening:
     def _log_cut(self, reached: int) -> None:
         text = "cutting off a torn end of the log that was never synced dir=%s sequence=%d"
         logger.warning(text, self.directory, reached)
+
+
+def _seek(cursor: RdictIter, start: bytes, stop: bytes | None, reverse: bool) -> None:
+    """Move the cursor to the first pair of a scan."""
+    if not reverse:
+        cursor.seek(start)
+    elif stop is None:
+        cursor.seek_to_last()
+    else:
+        cursor.seek_for_prev(stop)
+        if cursor.valid() and cursor.key() == stop:
+            cursor.prev()
 
 
 class RocksSnapshot:
@@ -366,49 +316,33 @@ class RocksSnapshot:
         *,
         reverse: bool = False,
         limit: int | None = None,
-    ) -> Iterator[tuple[bytes, bytes]]:
-        pairs = self._backward(start, stop) if reverse else self._forward(start, stop)
+    ) -> Iterator[_Pair]:
+        pairs = self._pairs(start, stop, reverse)
         return pairs if limit is None else islice(pairs, max(limit, 0))
 
     def close(self) -> None:
         with self._lock:
             self._values = self._cursor = None
 
-    def _forward(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        is_last = False
-        while not is_last:
-            run, is_last = self._run(start, stop, reverse=False)
+    def _pairs(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[_Pair]:
+        while True:
+            run, is_last = self._run(start, stop, reverse)
             yield from run
-            if run:
-                start = run[-1][0] + b"\x00"
+            if is_last:
+                return
+            last_key = run[-1][0]
+            start, stop = (start, last_key) if reverse else (last_key + b"\x00", stop)
 
-    def _backward(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        is_last = False
-        while not is_last:
-            run, is_last = self._run(start, stop, reverse=True)
-            yield from run
-            if run:
-                stop = run[-1][0]
-
-    def _run(
-        self, start: bytes, stop: bytes | None, *, reverse: bool
-    ) -> tuple[list[tuple[bytes, bytes]], bool]:
+    def _run(self, start: bytes, stop: bytes | None, reverse: bool) -> tuple[list[_Pair], bool]:
         """The first pairs of a range (the last ones if `reverse`), and whether they are all."""
         with self._lock:
             cursor = self._cursor
             if cursor is None:
                 raise self._closed()
-            run: list[tuple[bytes, bytes]] = []
+            run: list[_Pair] = []
             size = 0
             try:
-                if not reverse:
-                    cursor.seek(start)
-                elif stop is None:
-                    cursor.seek_to_last()
-                else:
-                    cursor.seek_for_prev(stop)
-                    if cursor.valid() and cursor.key() == stop:
-                        cursor.prev()
+                _seek(cursor, start, stop, reverse)
                 step = cursor.prev if reverse else cursor.next
                 while cursor.valid():
                     key = cursor.key()
@@ -432,8 +366,6 @@ class RocksSnapshot:
 class _StagedTables:
     """Staged pairs as table files in the directory, which RocksDB does not use yet."""
 
-    __slots__ = ("paths",)
-
     def __init__(self) -> None:
         self.paths: list[Path] = []
 
@@ -446,20 +378,7 @@ class _StagedTables:
 class RocksStore:
     """A store in a directory, created by `RocksStore.open`. Contract: `registry.storage.Store`."""
 
-    __slots__ = (
-        "_database",
-        "_failure",
-        "_flush_lock",
-        "_range_deletions",
-        "_snapshots",
-        "_staged_numbers",
-        "_sync_lock",
-        "_synced",
-        "directory",
-        "read_only",
-    )
-
-    def __init__(self, directory: Path, database: Rdict, synced: _Synced | None) -> None:
+    def __init__(self, directory: Path, database: Rdict, synced: SyncedFile | None) -> None:
         self.directory = directory
         self._database: Any = database  # None once closed
         self.read_only = synced is None
@@ -481,13 +400,13 @@ class RocksStore:
         Raises `Locked`, `Corrupt`, `DiskFull`, `NewerFormat`, or `StorageError` if the directory
         cannot be used at all.
         """
-        synced: _Synced | None = None
+        synced: SyncedFile | None = None
         try:
             _prepare(path, read_only=read_only)
             if read_only:
-                database = _Opening(path, _Synced.read(path), read_only=True).run()
+                database = _Opening(path, SyncedFile.read(path), read_only=True).run()
             else:
-                synced = _Synced(path)
+                synced = SyncedFile(path)
                 for leftover in path.glob(_STAGED_FILES + "*"):
                     leftover.unlink()
                 database = _Opening(path, synced.number, read_only=False).run()
@@ -520,12 +439,18 @@ class RocksStore:
         *,
         reverse: bool = False,
         limit: int | None = None,
-    ) -> Iterator[tuple[bytes, bytes]]:
+    ) -> Iterator[_Pair]:
         """See `Reader.scan`. An unfinished iterator keeps the directory locked after `close`."""
         if limit is not None and limit <= 0:
             return
+        # The upper bound keeps a scan from walking over deleted keys after its range. There is no
+        # lower bound: rocksdict 0.3.29 confuses `set_iterate_lower_bound` with the upper one.
+        bounds = ReadOptions()
         try:
-            cursor = self._cursor(start, stop, reverse=reverse)
+            if stop is not None:
+                bounds.set_iterate_upper_bound(stop)
+            cursor: RdictIter = self._open().iter(bounds)
+            _seek(cursor, start, stop, reverse)
             # A plain loop over the cursor takes 0.4 µs a pair. rocksdict's `items` takes 0.3 µs,
             # but ends without an error at a damaged block.
             valid, key, value = cursor.valid, cursor.key, cursor.value
@@ -544,23 +469,8 @@ class RocksStore:
         except Exception as error:
             raise self._translated(error) from error
 
-    def _cursor(self, start: bytes, stop: bytes | None, *, reverse: bool) -> RdictIter:
-        # The upper bound keeps a scan from walking over deleted keys after its range. There is no
-        # lower bound: rocksdict 0.3.29 confuses `set_iterate_lower_bound` with the upper one.
-        bounds = ReadOptions()
-        if stop is not None:
-            bounds.set_iterate_upper_bound(stop)
-        cursor: RdictIter = self._open().iter(bounds)
-        if not reverse:
-            cursor.seek(start)
-        elif stop is None:
-            cursor.seek_to_last()
-        else:
-            cursor.seek_for_prev(stop)  # the upper bound excludes `stop` itself
-        return cursor
-
     def write(self, batch: Batch) -> None:
-        self._check_writable()
+        self._validate_writable()
         writes = WriteBatch(raw_mode=True)
         put, delete = writes.put, writes.delete
         for kind, key, value in batch.operations:
@@ -579,8 +489,8 @@ class RocksStore:
         except Exception as error:
             raise self._failed(error) from error
 
-    def stage(self, pairs: Iterable[tuple[bytes, bytes]]) -> Staged:
-        self._check_writable()
+    def stage(self, pairs: Iterable[_Pair]) -> Staged:
+        self._validate_writable()
         staged = _StagedTables()
         try:
             self._write_tables(pairs, staged.paths)
@@ -596,7 +506,7 @@ class RocksStore:
             raise self._translated(error) from error
         return staged
 
-    def _write_tables(self, pairs: Iterable[tuple[bytes, bytes]], paths: list[Path]) -> None:
+    def _write_tables(self, pairs: Iterable[_Pair], paths: list[Path]) -> None:
         """Write pairs into new table files, and append their paths to `paths`."""
         options = _options(DBRecoveryMode.absolute_consistency())
         writer: Any = None
@@ -677,7 +587,7 @@ class RocksStore:
                     level, "closing the store failed dir=%s reason=%s", self.directory, error
                 )
 
-    def _check_writable(self) -> None:
+    def _validate_writable(self) -> None:
         if self._failure is not None:
             raise self._failure
         if self.read_only:

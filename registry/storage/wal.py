@@ -1,4 +1,4 @@
-"""Finds the last complete batch in RocksDB's log files, from their structure alone.
+"""How far RocksDB's log files are complete, by their structure, and how far they were synced.
 
 RocksDB verifies the checksum of every record, but misses two kinds of damage. A damaged type byte
 can turn a record into a *recyclable* one. RocksDB takes that for an old leftover before it verifies
@@ -19,16 +19,22 @@ batch without operations uses none.
 
 from __future__ import annotations
 
+import fcntl
 import mmap
 import os
 import struct
+import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from registry.storage.keys import decode_u64, encode_u64
+
 BLOCK_BYTES, HEADER_BYTES, BATCH_HEADER_BYTES = 32 * 1024, 7, 12
 NOTHING, FULL, FIRST, MIDDLE, LAST = range(5)
 RECYCLABLE = range(5, 9)
+
+SYNCED_FILE = "SYNCED"
 
 _length_and_type = struct.Struct("<HB").unpack_from
 _sequence_and_count = struct.Struct("<QI").unpack
@@ -62,6 +68,55 @@ class Tear:
     end: int
     reached: int | None
     later: tuple[Path, ...]
+
+
+class SyncedFile:
+    """The file `SYNCED`: the sequence number up to which the log is known to be durable.
+
+    It has eight bytes of number and four of CRC-32, in one sector. The process that has the store
+    open for writing holds the lock on it. The file is empty until the first opening succeeds, and
+    is then synced once with its directory. So only damage can make it unreadable later.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        """Raises `BlockingIOError` if another process holds the lock."""
+        path = directory / SYNCED_FILE
+        self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            os.close(self._file)
+            raise
+        #: The last number written; None if the file is new or damaged.
+        self.number = self.parse(os.pread(self._file, 13, 0))
+
+    def note(self, sequence: int) -> None:
+        self.number = sequence
+        raw = encode_u64(sequence)
+        os.pwrite(self._file, raw + zlib.crc32(raw).to_bytes(4, "big"), 0)
+
+    def begin(self, directory: Path) -> None:
+        """Write a first number after a successful opening, if there is none."""
+        if self.number is None:
+            self.note(0)
+            os.fsync(self._file)
+            sync_directory(directory)
+
+    def close(self) -> None:
+        os.close(self._file)
+
+    @staticmethod
+    def parse(raw: bytes) -> int | None:
+        number, check = raw[:8], raw[8:]
+        return decode_u64(number) if check == zlib.crc32(number).to_bytes(4, "big") else None
+
+    @classmethod
+    def read(cls, directory: Path) -> int | None:
+        """The number, read without the lock; None if it is missing or damaged."""
+        try:
+            return cls.parse((directory / SYNCED_FILE).read_bytes())
+        except FileNotFoundError:
+            return None
 
 
 def log_files(directory: Path) -> list[Path]:

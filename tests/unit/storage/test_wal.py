@@ -12,7 +12,7 @@ import pytest
 from registry.errors import Corrupt, StorageError
 from registry.storage import rocks
 from registry.storage.rocks import RocksStore
-from registry.storage.wal import BLOCK_BYTES, find_tear, log_files, read_log
+from registry.storage.wal import BLOCK_BYTES, SyncedFile, find_tear, log_files, read_log
 from registry.testing.storage import own, put
 
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
@@ -169,7 +169,7 @@ def test_gap_between_two_logs_ends_the_replay(two_logs: Path, tail: bytes) -> No
 
 
 def test_gap_in_the_synced_logs_is_refused(two_logs: Path) -> None:
-    with contextlib.closing(rocks._Synced(two_logs)) as synced:
+    with contextlib.closing(SyncedFile(two_logs)) as synced:
         synced.note(log_sequence(two_logs)[-1])
     first, _ = log_files(two_logs)
     raw = first.read_bytes()
