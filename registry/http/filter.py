@@ -8,7 +8,7 @@ type of the items. Compiling raises an error if an operator or a value does not 
 field, even if no item has that field.
 
 A selector that passes through a list of objects matches if any of them matches. If a map lacks the
-key, `==` and `in` are false, and all other operators are true, even `matches`, as in Consul.
+key, `==`, `in` and `is not empty` are false, and all others are true, even `matches`, as in Consul.
 """
 
 from __future__ import annotations
@@ -18,18 +18,10 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, lru_cache
 from importlib.resources import files
-from typing import (
-    TYPE_CHECKING,
-    Annotated,
-    Any,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from typing import TYPE_CHECKING, Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from registry.errors import Rejected
 from registry.goflags import BOOLEANS
 from registry.http.api import HttpError
 from registry.state.mesh.settings import SETTINGS
@@ -39,14 +31,13 @@ from registry.values.quote import quote
 if TYPE_CHECKING:
     from lark import Lark, Tree
 
-Predicate = Callable[[Mapping[str, Any]], bool]
+Predicate = Callable[[Any], bool]
 
 #: Longest expression in characters, and deepest nesting of `not` and parentheses.
 LENGTH_MAX, DEPTH_MAX = 8192, 64
 
 TOO_LARGE = "Bad request: the filter expression is too large"
-
-_PREFIX = "Failed to create boolean expression evaluator: "
+_TOO_DEEP = f"{TOO_LARGE}: nested deeper than {DEPTH_MAX}"
 
 
 class ListOf(msgspec.Struct, frozen=True):
@@ -113,46 +104,34 @@ def _map_of(item: FilterField | None) -> FilterField | None:
     return MapOf(item) if item else None
 
 
-class FilterError(Rejected):
-    """The expression is invalid."""
-
-
-class FilterTooLarge(FilterError):
-    """The expression exceeds a limit, but may be valid."""
-
-
-def _too_deep() -> FilterTooLarge:
-    return FilterTooLarge(f"nested deeper than {DEPTH_MAX}")
+def _invalid(reason: str) -> HttpError:
+    return HttpError(500, f"Failed to create boolean expression evaluator: {reason}")
 
 
 #: Parentheses, and quoted text, in which parentheses do not count.
 _NESTING = re.compile(r'"[^"]*"|`[^`]*`|[()]')
 
 
-def _check_size(expression: str) -> None:
-    """Raise `FilterTooLarge` for an expression that would keep the parser busy."""
+def _validate_size(expression: str) -> None:
+    """Raise `HttpError` for an expression that would keep the parser busy."""
     if len(expression) > LENGTH_MAX:
-        raise FilterTooLarge(f"longer than {LENGTH_MAX} characters")
+        raise HttpError(400, f"{TOO_LARGE}: longer than {LENGTH_MAX} characters")
     depth = 0
     for found in _NESTING.finditer(expression):
         depth += {"(": 1, ")": -1}.get(found[0], 0)
         if depth > DEPTH_MAX:
-            raise _too_deep()
-
-
-#: Characters to strip around an expression.
-_SPACES = " \t\r\n"
+            raise HttpError(400, _TOO_DEEP)
 
 
 @lru_cache(maxsize=256)
 def _parsed(expression: str) -> Tree[Any]:
-    _check_size(expression)
+    _validate_size(expression)
     from lark.exceptions import LarkError
 
     try:
-        return _parser().parse(expression.strip(_SPACES))
+        return _parser().parse(expression.strip(" \t\r\n"))
     except LarkError as problem:
-        raise FilterError(_syntax_error(problem)) from None
+        raise _invalid(_syntax_error(problem)) from None
 
 
 def _syntax_error(problem: Any) -> str:
@@ -189,17 +168,12 @@ def compile_filter(expression: str, kind: type) -> Predicate:
     """
     if not expression:
         return lambda item: True
-    try:
-        return _compile(_parsed(expression), selectors_of(kind), DEPTH_MAX)
-    except FilterTooLarge as problem:
-        raise HttpError(400, f"{TOO_LARGE}: {problem}") from None
-    except FilterError as problem:
-        raise HttpError(500, f"{_PREFIX}{problem}") from None
+    return _compile(_parsed(expression), selectors_of(kind), DEPTH_MAX)
 
 
 def _compile(tree: Tree[Any], selectors: Selectors, depth: int) -> Predicate:
     if depth < 0:
-        raise _too_deep()
+        raise HttpError(400, _TOO_DEEP)
     kind = str(tree.data)
     if kind in ("or_expression", "and_expression"):
         parts = [_compile(child, selectors, depth - 1) for child in tree.children]
@@ -211,64 +185,35 @@ def _compile(tree: Tree[Any], selectors: Selectors, depth: int) -> Predicate:
     return _compile_match(tree, selectors)
 
 
-#: Operator token -> its name in error texts, its positive form, and whether it is negated.
-_OPERATORS = {
-    "EQUAL": ("Equal", "equal", False),
-    "NOT_EQUAL": ("Not Equal", "equal", True),
-    "CONTAINS": ("Contains", "in", False),
-    "NOT_CONTAINS": ("Not Contains", "in", True),
-    "IN": ("In", "in", False),
-    "NOT_IN": ("Not In", "in", True),
-    "MATCHES": ("Matches", "matches", False),
-    "NOT_MATCHES": ("Not Matches", "matches", True),
-    "IS_EMPTY": ("Is Empty", "empty", False),
-    "IS_NOT_EMPTY": ("Is Not Empty", "empty", True),
-}
-
-
-def _compile_match(tree: Tree[Any], selectors: Selectors) -> Predicate:
-    value: Any
-    operator: Any
-    selector: Any
-    if str(tree.data) == "membership":
-        value, operator, selector = tree.children
-    elif str(tree.data) == "emptiness":
-        selector, operator, value = *tree.children, None
-    else:
-        selector, operator, value = tree.children
-    name, form, negated = _OPERATORS[operator.type]
-    path = _path(selector)
+def _compile_match(tree: Any, selectors: Selectors) -> Predicate:
+    children = reversed(tree.children) if tree.data == "membership" else tree.children
+    selector, token, *value = children
+    # "x contains v" is the same as "v in x", and errors name the latter.
+    operator = token.type.replace("CONTAINS", "IN")
+    form, negated = operator.replace("NOT_", ""), "NOT_" in operator
+    path = tuple(map(_text, selector.children))
     field = _resolve(path, selectors)
-    if form not in _forms(field):
-        # "x contains v" is the same as "v in x", and errors name the latter.
-        shown = name.replace("Contains", "In")
-        raise FilterError(f'Invalid match operator "{shown}" for selector {_quoted(path)}')
-    test = _test(form, field, _value(value), _quoted(path))
+    if form not in _FORMS.get(field if isinstance(field, type) else type(field), ()):
+        shown = operator.replace("_", " ").title()
+        raise _invalid(f'Invalid match operator "{shown}" for selector {_quoted(path)}')
+    test = _test(form, field, _text(value[0]) if value else "", _quoted(path))
     holds = (lambda found: not test(found)) if negated else test
-    missing = form == "matches" or (form == "empty") != negated
-    reader = _reader(path, selectors)
-    return lambda item: reader(item, holds, missing)
+    return _at_path(path, selectors, holds, missing=operator not in ("EQUAL", "IN", "IS_NOT_EMPTY"))
 
 
 def _quoted(path: tuple[str, ...]) -> str:
     return quote(".".join(path))
 
 
-def _path(selector: Tree[Any]) -> tuple[str, ...]:
-    parts: list[str] = []
-    for child in selector.children:
-        if isinstance(child, str):
-            parts.append(child.removeprefix("."))
-        else:
-            parts.append(_unquoted(child.children[0]))
-    return tuple(parts)
-
-
-def _unquoted(token: Any) -> str:
-    """Return the text of a quoted or backquoted token."""
-    if token.type == "RAW":
-        return str(token[1:-1])
-    return _unescaped(str(token[1:-1]))
+def _text(node: Any) -> str:
+    """Return the text of a value or of a part of a selector. Raise `HttpError` if it is invalid."""
+    if not isinstance(node, str):  # a value without quotes is parsed like a selector
+        return ".".join(map(_text, node.children))
+    if node.startswith('"'):
+        if "\n" in node:
+            raise _invalid(INVALID_TEXT)
+        return _ESCAPE.sub(_character, node[1:-1])
+    return node[1:-1] if node.startswith("`") else node.removeprefix(".")
 
 
 INVALID_TEXT = "invalid syntax"
@@ -282,13 +227,6 @@ _ESCAPE = re.compile(
 )
 
 
-def _unescaped(text: str) -> str:
-    """Replace the escapes of a quoted text. Raise `FilterError` for an invalid one."""
-    if "\n" in text:
-        raise FilterError(INVALID_TEXT)
-    return _ESCAPE.sub(_character, text)
-
-
 def _character(escape: re.Match[str]) -> str:
     letter, *hexadecimal, octal = escape.groups()
     if letter:
@@ -296,21 +234,12 @@ def _character(escape: re.Match[str]) -> str:
     digits = next(filter(None, hexadecimal), "")
     number = int(digits, 16) if digits else int(octal, 8) if octal else -1
     if not 0 <= number < 0x110000 or 0xD800 <= number < 0xE000:
-        raise FilterError(INVALID_TEXT)
+        raise _invalid(INVALID_TEXT)
     return chr(number)
 
 
-def _value(tree: Tree[Any] | None) -> str:
-    if tree is None:
-        return ""
-    if str(tree.data) == "bare":
-        return ".".join(_path(tree.children[0]))
-    token: Any = tree.children[0]
-    return str(token) if token.type == "NUMBER" else _unquoted(token)
-
-
 def _resolve(path: tuple[str, ...], selectors: Selectors) -> FilterField:
-    """Return the type of the selected field. Raise `FilterError` if it does not exist."""
+    """Return the type of the selected field. Raise `HttpError` if it does not exist."""
     field: Any = selectors
     for at, part in enumerate(path):
         if isinstance(field, ListOf):
@@ -320,36 +249,33 @@ def _resolve(path: tuple[str, ...], selectors: Selectors) -> FilterField:
         elif isinstance(field, Mapping) and part in field:
             field = field[part]
         else:
-            raise FilterError(f"Selector {_quoted(path[: at + 1])} is not valid")
+            raise _invalid(f"Selector {_quoted(path[: at + 1])} is not valid")
     found: FilterField = field
     return found
 
 
-def _forms(field: FilterField) -> tuple[str, ...]:
-    """Return the positive forms of the operators that a field supports."""
-    if isinstance(field, type):
-        return {
-            str: ("equal", "in", "matches"),
-            int: ("equal",),
-            bool: ("equal",),
-            list: ("in", "empty"),
-        }[field]
-    if isinstance(field, MapOf):
-        return ("in", "empty")
-    return ("empty",) if isinstance(field, ListOf) else ()
+#: Type of a field -> the operators that it supports, each also in its negated form.
+_FORMS: dict[type, tuple[str, ...]] = {
+    str: ("EQUAL", "IN", "MATCHES"),
+    int: ("EQUAL",),
+    bool: ("EQUAL",),
+    list: ("IN", "IS_EMPTY"),
+    MapOf: ("IN", "IS_EMPTY"),
+    ListOf: ("IS_EMPTY",),
+}
 
 
-def _test(form: str, field: FilterField, value: str, selector: str) -> Callable[[Any], bool]:
+def _test(form: str, field: FilterField, value: str, selector: str) -> Predicate:
     """Return the test for a field's value. `selector` is already quoted."""
-    if form == "empty":
+    if form == "IS_EMPTY":
         return lambda found: not found
-    if form == "in":
+    if form == "IN":
         return lambda found: value in found
-    if form == "matches":
+    if form == "MATCHES":
         try:
             return compile_pattern(value).found_in
         except PatternError as problem:
-            raise FilterError(
+            raise _invalid(
                 f"Failed to compile regular expression {quote(value)}: "
                 f"error parsing regexp: {problem}"
             ) from None
@@ -363,7 +289,7 @@ def _coerced(field: FilterField, value: str, selector: str) -> str | int | bool:
     result = BOOLEANS.get(value) if field is bool else _number(value)
     if result is None:
         parser = "ParseBool" if field is bool else "ParseInt"
-        raise FilterError(
+        raise _invalid(
             f"Failed to coerce value {quote(value)} for selector {selector}: "
             f"strconv.{parser}: parsing {quote(value)}: invalid syntax"
         )
@@ -383,23 +309,18 @@ def _number(text: str) -> int | None:
     return number if -(1 << 63) <= number < 1 << 63 else None
 
 
-_Read = Callable[[Any, Callable[[Any], bool], bool], bool]
-
-
-def _reader(path: tuple[str, ...], field: Any) -> _Read:
-    """Return a function that finds the value at `path` in an item and applies a test to it."""
-    if isinstance(field, ListOf) and path:
-        inner = _reader(path, field.item)
-        return lambda items, test, missing: any(inner(item, test, missing) for item in items or ())
+def _at_path(path: tuple[str, ...], field: Any, test: Predicate, missing: bool) -> Predicate:
+    """Apply `test` to the value at `path`. The result is `missing` if a map lacks the key."""
     if not path:
+        # A field that is omitted in an object has the empty value of its type.
         empty = field() if isinstance(field, type) else {}
-        return lambda found, test, missing: test(empty if found is None else found)
+        return lambda found: test(empty if found is None else found)
+    if isinstance(field, ListOf):
+        inner = _at_path(path, field.item, test, missing)
+        return lambda items: any(map(inner, items or ()))
     part = path[0]
     if isinstance(field, MapOf):
-        below = _reader(path[1:], field.item)
-        return lambda found, test, missing: (
-            below(found[part], test, missing) if part in (found or ()) else missing
-        )
-    # A field that is omitted in an object has the empty value of its type.
-    below = _reader(path[1:], field[part])
-    return lambda found, test, missing: below((found or {}).get(part), test, missing)
+        below = _at_path(path[1:], field.item, test, missing)
+        return lambda found: below(found[part]) if part in (found or ()) else missing
+    below = _at_path(path[1:], field[part], test, missing)
+    return lambda found: below((found or {}).get(part))
