@@ -9,21 +9,3 @@ text and fields (`faults`).
 Start at `stream`, the protocol without a socket. `connection` and `server` run it on sockets.
 `pool` keeps one connection per peer, and pauses before it dials a failed peer again (`backoff`).
 """
-
-from registry.rpc.backoff import Backoff
-from registry.rpc.connection import Connection
-from registry.rpc.pool import Pool, RpcPoolSettings
-from registry.rpc.server import Caller, RpcServer, RpcServerSettings
-from registry.rpc.stream import ConnectionLimits, Hello
-
-__all__ = [
-    "Backoff",
-    "Caller",
-    "Connection",
-    "ConnectionLimits",
-    "Hello",
-    "Pool",
-    "RpcPoolSettings",
-    "RpcServer",
-    "RpcServerSettings",
-]

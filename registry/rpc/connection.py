@@ -4,24 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import cast
 
 from registry.errors import ConnectionLost, RemoteProtocolError, Unreachable
+from registry.rpc import stream
 from registry.rpc.faults import error_of
-from registry.rpc.stream import (
-    AnyFrame,
-    ConnectionLimits,
-    Goodbye,
-    Hello,
-    RpcFailure,
-    RpcResponse,
-    Side,
-    Stream,
-    StreamPhase,
-)
+from registry.rpc.stream import AnyFrame, ConnectionLimits, Hello, Side, Stream, StreamPhase
 
 logger = logging.getLogger("registry.rpc")
 
@@ -50,14 +39,15 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._stream = Stream(Side.DIALLER, hello, limits)
         self._transport: asyncio.Transport | None = None
-        self._opened: asyncio.Future[None] = self._loop.create_future()
+        #: Done when the peer has said Hello; fails with `Unreachable`.
+        self.opened: asyncio.Future[None] = self._loop.create_future()
         self._answers: dict[int, asyncio.Future[bytes]] = {}
         self._writable = asyncio.Event()
         self._writable.set()
         self._reason = "it was closed"
         self._pings = 0
         self._pinged_at: float | None = None  # when the unanswered ping was sent, if there is one
-        #: Loop times: when dialling started, and when the peer was last heard and last used.
+        #: Loop times: when TCP connected, and when the peer was last heard and last used.
         self.opened_at = self.heard_at = self.used_at = self._loop.time()
         self._on_end: list[Callable[[], None]] = []
         #: Whether the peer closed the connection, as happens when its process ends.
@@ -154,6 +144,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self.opened_at = self.heard_at = self.used_at = self._loop.time()
         self._transport.set_write_buffer_limits(high=SEND_BUFFER_BYTES)
         self._flush()
 
@@ -174,7 +165,7 @@ class Connection(asyncio.Protocol):
         if not self.has_ended:
             # Any other error is a TCP timeout: the peer is silent, and it is not known why.
             self.ended_by_peer = problem is None or isinstance(problem, ConnectionError)
-        if self.ended_by_peer and not self._opened.done():
+        if self.ended_by_peer and not self.opened.done():
             self._reason = NoGreeting.REASON
             self._fail_opening(NoGreeting)
         self._end(str(problem) if problem else "the peer closed it")
@@ -185,25 +176,21 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writable.set()
 
-    async def opened(self) -> None:
-        """Wait for the peer's Hello. Raises `Unreachable`."""
-        await self._opened
-
     def _handle_frame(self, frame: AnyFrame) -> None:
-        if isinstance(frame, RpcResponse | RpcFailure):
+        if isinstance(frame, stream.RpcResponse | stream.RpcFailure):
             # If the caller was cancelled but has not run since, its future is already done.
             answer = self._answers.pop(frame.id)
             if answer.done():
                 pass
-            elif isinstance(frame, RpcResponse):
+            elif isinstance(frame, stream.RpcResponse):
                 answer.set_result(frame.body)
             else:
                 answer.set_exception(error_of(frame.fault))
             self._end_if_drained()
         elif isinstance(frame, Hello):
-            if not self._opened.done():
-                self._opened.set_result(None)
-        elif isinstance(frame, Goodbye):
+            if not self.opened.done():
+                self.opened.set_result(None)
+        elif isinstance(frame, stream.Goodbye):
             self._reason = frame.reason
             self._fail_opening(Declined)
             self._run_end_callbacks()
@@ -235,9 +222,9 @@ class Connection(asyncio.Protocol):
         self._run_end_callbacks()
 
     def _fail_opening(self, kind: type[Unreachable] = Unreachable) -> None:
-        if not self._opened.done():
-            self._opened.set_exception(kind(self.address, self._reason))
-            self._opened.exception()  # mark it as retrieved, as the dialler may have given up
+        if not self.opened.done():
+            self.opened.set_exception(kind(self.address, self._reason))
+            self.opened.exception()  # mark it as retrieved, as the dialler may have given up
 
     def _run_end_callbacks(self) -> None:
         calls, self._on_end = self._on_end, []
@@ -251,7 +238,6 @@ async def dial(
     *,
     limits: ConnectionLimits | None = None,
     timeout_s: float = 5.0,
-    tls: ssl.SSLContext | None = None,
 ) -> Connection:
     """Connect to `address` ("ip:port"). Returns the connection after both sides have said Hello.
 
@@ -259,18 +245,11 @@ async def dial(
     """
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
-    connection: Connection | None = None
-
-    def make() -> Connection:
-        nonlocal connection
-        connection = Connection(address, hello, limits)
-        return connection
-
+    connection = Connection(address, hello, limits)
     try:
         async with asyncio.timeout(timeout_s):
-            await loop.create_connection(make, host.strip("[]"), int(port), ssl=tls)
-            assert connection is not None
-            await connection.opened()
+            await loop.create_connection(lambda: connection, host.strip("[]"), int(port))
+            await connection.opened
             return connection
     except TimeoutError as problem:
         raise Unreachable(address, f"no answer within {timeout_s:g} s") from problem
@@ -279,6 +258,5 @@ async def dial(
         refused = isinstance(problem, ConnectionRefusedError)
         raise Unreachable(address, reason or str(problem), refused=refused) from problem
     finally:
-        if connection is not None and not connection.is_open:
-            with suppress(Unreachable):
-                connection.close()
+        if not connection.is_open:
+            connection.close()

@@ -11,10 +11,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from registry.errors import NoLeader, RegistryError, Unreachable
 from registry.rpc.backoff import MAX_S, Backoff
@@ -51,16 +51,14 @@ class RpcPoolSettings:
 Dial = Callable[[str], Awaitable[Connection]]
 
 
+@dataclass(slots=True)
 class _Peer:
-    __slots__ = ("backoff", "connection", "dialling", "missing_hellos", "revived")
-
-    def __init__(self, backoff: Backoff) -> None:
-        self.backoff = backoff
-        self.connection: Connection | None = None
-        self.dialling: asyncio.Future[Connection] | None = None
-        self.revived = asyncio.Event()
-        #: How often in a row it closed the connection without a Hello.
-        self.missing_hellos = 0
+    backoff: Backoff
+    connection: Connection | None = None
+    dialling: asyncio.Future[Connection] | None = None
+    revived: asyncio.Event = field(default_factory=asyncio.Event)
+    #: How often in a row it closed the connection without a Hello.
+    missing_hellos: int = 0
 
 
 class Pool:
@@ -72,16 +70,15 @@ class Pool:
         settings: RpcPoolSettings | None = None,
         *,
         rng: random.Random | None = None,
-        tls: ssl.SSLContext | None = None,
         dial_peer: Dial | None = None,
         clock: Callable[[], float] | None = None,
     ) -> None:
         """`clock` returns seconds for the backoff; the default is the event loop's clock."""
-        self._hello = hello
-        self._settings = settings or RpcPoolSettings()
+        self._settings = settings = settings or RpcPoolSettings()
         self._random = rng or random.Random()
-        self._tls = tls
-        self._dial_peer = dial_peer or self._dial_tcp
+        self._dial_peer = dial_peer or partial(
+            dial, hello=hello, limits=settings.limits, timeout_s=settings.connect_timeout_s
+        )
         self._clock = clock or (lambda: asyncio.get_running_loop().time())
         self._peers: dict[str, _Peer] = {}
         #: All connections that have not ended, including those that the peer is about to end.
@@ -217,7 +214,6 @@ class Pool:
                 "peer is not reached: peer=%s error=%s pause=%.3f", address, problem, pause
             )
             waiting.set_exception(problem)
-            waiting.exception()  # mark it as retrieved, as all callers may have given up
         else:
             peer.missing_hellos = 0
             self._connections.add(peer.connection)
@@ -226,19 +222,9 @@ class Pool:
             peer.dialling = None
             if not waiting.done():
                 waiting.set_exception(Unreachable(address, "this agent is stopping"))
-                waiting.exception()
+            waiting.exception()  # mark it as retrieved, as all callers may have given up
         if self._peers.get(address) is not peer and peer.connection is not None:
             peer.connection.close()  # `forget` was called meanwhile
-
-    async def _dial_tcp(self, address: str) -> Connection:
-        settings = self._settings
-        return await dial(
-            address,
-            self._hello,
-            limits=settings.limits,
-            timeout_s=settings.connect_timeout_s,
-            tls=self._tls,
-        )
 
     def _check_connections(self) -> None:
         now = asyncio.get_running_loop().time()

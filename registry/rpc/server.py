@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import socket
-import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, cast
 
@@ -29,21 +28,10 @@ from registry.errors import (
     RegistryError,
     RemoteProtocolError,
 )
+from registry.rpc import stream
 from registry.rpc.connection import SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
-from registry.rpc.stream import (
-    AnotherProtocol,
-    AnyFrame,
-    Cancel,
-    ConnectionLimits,
-    Goodbye,
-    Hello,
-    RpcNotice,
-    RpcRequest,
-    Side,
-    Stream,
-    StreamPhase,
-)
+from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
 
 logger = logging.getLogger("registry.rpc")
 
@@ -105,7 +93,6 @@ class RpcServer:
         admit: Admit = lambda hello: "",
         identify: Identify | None = None,
         settings: RpcServerSettings | None = None,
-        tls: ssl.SSLContext | None = None,
     ) -> None:
         self.hello = hello
         self.settings = settings or RpcServerSettings()
@@ -118,15 +105,14 @@ class RpcServer:
         #: Size of the unidentified callers' requests that are being answered.
         self.answering_bytes = 0
         self._unfinished_bytes = 0
-        self._admit = admit
-        self._tls = tls
+        self.admit = admit
         self._socket: socket.socket | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._sessions: set[_Session] = set()
         self._per_address: Counter[str] = Counter()
         #: Hosts that were already logged for speaking another protocol.
         self._logged_hosts: set[str] = set()
-        self._ending = ""
+        self.end_reason = ""
         self._has_ended = False
 
     def serve(
@@ -162,11 +148,12 @@ class RpcServer:
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
-                listener = await loop.create_server(
-                    lambda: _Session(self), sock=self._socket, ssl=self._tls
-                )
+                listener = await loop.create_server(lambda: _Session(self), sock=self._socket)
                 try:
-                    await self._check_sessions()
+                    while True:
+                        await asyncio.sleep(self.settings.silence_max_s / 2)
+                        for session in list(self._sessions):
+                            session.check()
                 finally:
                     self._has_ended = True
                     listener.close()
@@ -177,13 +164,13 @@ class RpcServer:
 
     def announce_end(self, reason: str) -> None:
         """Refuse new requests and connections with `reason`, but answer the open requests."""
-        self._ending = reason
+        self.end_reason = reason
         for session in list(self._sessions):
             session.say_goodbye(reason)
 
     async def drain(self, limit_s: float = DRAIN_S) -> None:
         """Wait until all open requests are answered, but not longer than `limit_s`."""
-        answering = [task for session in self._sessions for task in session.answering]
+        answering = [task for session in self._sessions for task in session.answering.values()]
         if answering:
             await asyncio.wait(answering, timeout=limit_s)
 
@@ -196,20 +183,7 @@ class RpcServer:
     def connections(self) -> int:
         return len(self._sessions)
 
-    async def _check_sessions(self) -> None:
-        while True:
-            await asyncio.sleep(self.settings.silence_max_s / 2)
-            for session in list(self._sessions):
-                session.check()
-
     # Called by sessions
-
-    @property
-    def is_ending(self) -> bool:
-        return bool(self._ending)
-
-    def refusal(self, hello: Hello) -> str:
-        return self._ending or self._admit(hello)
 
     def add_session(self, session: _Session, address: str) -> bool:
         """Add a connection. Returns False if its address already has too many."""
@@ -243,7 +217,7 @@ class RpcServer:
         """Subtract an unidentified caller's request of `size` bytes that was answered."""
         self.answering_bytes -= size
 
-    def count_unfinished(self, session: _Session, more: int) -> None:
+    def count_unfinished(self, more: int) -> None:
         """Add `more` bytes of an unfinished request (or subtract them), and enforce the limit."""
         self._unfinished_bytes += more
         while self._unfinished_bytes > self.settings.strangers_bytes_max:
@@ -283,17 +257,16 @@ class _Session(asyncio.Protocol):
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._stream = Stream(Side.ACCEPTOR, server.hello, server.settings.limits)
-        self._transport: asyncio.Transport | None = None
         self._caller: Caller | None = None
         self._entered = False
         self.host = ""
-        self._answering: dict[int, asyncio.Task[None]] = {}
+        #: The tasks of the requests that are not answered yet.
+        self.answering: dict[int, asyncio.Task[None]] = {}
         self._identifying: asyncio.Task[None] | None = None
         self._heard_at = self._loop.time()
         #: Size of a request that has partly arrived; stays 0 for identified callers.
         self.unfinished_bytes = 0
-        self._unfinished_since: float | None = None
-        self._handshake: asyncio.TimerHandle | None = None
+        self._frame_deadline = math.inf
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -312,41 +285,34 @@ class _Session(asyncio.Protocol):
         self._heard_at = self._loop.time()
         try:
             frames = self._stream.receive(data)
-        except AnotherProtocol:
+        except stream.AnotherProtocol:
             self._server.log_other_protocol(self.host)
             self.end()
-            return
         except RemoteProtocolError as problem:
             logger.warning("peer broke the protocol: peer=%s error=%s", self.host, problem)
             self.end()
-            return
-        for frame in frames:
-            self._handle_frame(frame)
-        self._count_unfinished(is_new=bool(frames))
-        self._flush()
+        else:
+            for frame in frames:
+                self._handle_frame(frame)
+            self._count_unfinished(is_new=bool(frames))
+            self._flush()
 
     def _count_unfinished(self, *, is_new: bool) -> None:
         """Update the size of the partly arrived request. `is_new`: another one just ended."""
         size = self._stream.unfinished_bytes
         if not size:
-            self._unfinished_since = None
-        elif is_new or self._unfinished_since is None:
-            self._unfinished_since = self._heard_at
+            self._frame_deadline = math.inf
+        elif is_new or self._frame_deadline == math.inf:
+            self._frame_deadline = self._heard_at + self._server.settings.frame_timeout_s
         if self._caller is None or not self._caller.is_identified:
             more, self.unfinished_bytes = size - self.unfinished_bytes, size
-            self._server.count_unfinished(self, more)
-
-    def connection_lost(self, problem: Exception | None) -> None:
-        self._transport = None
-        self.end()
+            self._server.count_unfinished(more)
 
     def pause_writing(self) -> None:
-        if self._transport is not None:
-            self._transport.pause_reading()
+        self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        if self._transport is not None:
-            self._transport.resume_reading()
+        self._transport.resume_reading()
 
     def check(self) -> None:
         """End the connection if the peer is silent, or takes too long to send one request."""
@@ -354,39 +320,32 @@ class _Session(asyncio.Protocol):
         if now - self._heard_at > settings.silence_max_s:
             logger.info("peer fell silent: peer=%s", self.host)
             self.end()
-        elif (
-            self._unfinished_since is not None
-            and now - self._unfinished_since > settings.frame_timeout_s
-        ):
+        elif now > self._frame_deadline:
             logger.warning("a request did not arrive in time: peer=%s", self.host)
             self.end()
-
-    @property
-    def answering(self) -> list[asyncio.Task[None]]:
-        """The tasks of the requests that are not answered yet."""
-        return list(self._answering.values())
 
     def say_goodbye(self, reason: str) -> None:
         self._stream.goodbye(reason)
         self._flush()
 
     def end(self) -> None:
-        """Close the connection, cancel its handlers, and call the caller's `on_end` callbacks."""
-        self._stream.close()
-        if self._handshake is not None:
-            self._handshake.cancel()
-        if self._transport is not None:
+        if self._entered:
             self._transport.abort()
-            self._transport = None
+            self.connection_lost(None)
+
+    def connection_lost(self, problem: Exception | None) -> None:
+        """Cancel the handlers, and call the caller's `on_end` callbacks."""
+        self._stream.close()
         if not self._entered:
             return
         self._entered = False
+        self._handshake.cancel()
         self._server.remove_session(self, self.host)
-        self._server.count_unfinished(self, -self.unfinished_bytes)
+        self._server.count_unfinished(-self.unfinished_bytes)
         self.unfinished_bytes = 0
         if self._identifying is not None:
             self._identifying.cancel()
-        for task in list(self._answering.values()):
+        for task in list(self.answering.values()):
             task.cancel()
         if self._caller is not None:
             for call in self._caller.on_end:
@@ -396,24 +355,24 @@ class _Session(asyncio.Protocol):
         if self._stream.phase is StreamPhase.OPENING:
             self.end()
 
-    def _handle_frame(self, frame: AnyFrame) -> None:
-        if isinstance(frame, RpcRequest):
+    def _handle_frame(self, frame: stream.AnyFrame) -> None:
+        if isinstance(frame, stream.RpcRequest):
             self._handle_request(frame)
-        elif isinstance(frame, RpcNotice):
+        elif isinstance(frame, stream.RpcNotice):
             self._handle_notice(frame)
-        elif isinstance(frame, Cancel):
-            if frame.id in self._answering:
-                self._answering.pop(frame.id).cancel()
+        elif isinstance(frame, stream.Cancel):
+            if frame.id in self.answering:
+                self.answering.pop(frame.id).cancel()
         elif isinstance(frame, Hello):
             self._handle_hello(frame)
-        elif isinstance(frame, Goodbye) and not self._answering:
+        elif isinstance(frame, stream.Goodbye) and not self.answering:
             self.end()
 
     def _handle_hello(self, hello: Hello) -> None:
-        reason = self._server.refusal(hello)
+        reason = self._server.end_reason or self._server.admit(hello)
         if reason:
             # A stopping server refuses every peer, again and again. That deserves no warning.
-            level = logging.DEBUG if self._server.is_ending else logging.WARNING
+            level = logging.DEBUG if self._server.end_reason else logging.WARNING
             logger.log(level, "peer refused: peer=%s reason=%s", self.host, reason)
             self._refuse(reason)
         elif hello.nonce and self._server.identify is not None:
@@ -437,16 +396,14 @@ class _Session(asyncio.Protocol):
             self._flush()
 
     def _refuse(self, reason: str) -> None:
-        self._stream.goodbye(reason)
-        self._flush()
-        if self._transport is not None:
-            self._transport.close()  # data that was written is still sent
+        self.say_goodbye(reason)
+        self._transport.close()  # data that was written is still sent
 
     def _welcome(self, caller: Caller) -> None:
         self._caller = caller
         self._stream.welcome()
 
-    def _handle_request(self, request: RpcRequest) -> None:
+    def _handle_request(self, request: stream.RpcRequest) -> None:
         assert self._caller is not None, "requests come after Hello"
         size = 0 if self._caller.is_identified else len(request.body)
         if self._server.answering_bytes + size > self._server.settings.strangers_bytes_max:
@@ -456,9 +413,9 @@ class _Session(asyncio.Protocol):
         self._server.answering_bytes += size
         task = self._server.spawn(self._answer(request))
         task.add_done_callback(lambda _: self._server.count_answered(size))
-        self._answering[request.id] = task
+        self.answering[request.id] = task
 
-    def _handle_notice(self, notice: RpcNotice) -> None:
+    def _handle_notice(self, notice: stream.RpcNotice) -> None:
         assert self._caller is not None, "notices come after Hello"
         handler = self._server.notices.get(notice.method)
         if handler is None:
@@ -470,7 +427,7 @@ class _Session(asyncio.Protocol):
             # The edge of a connection: a bad notice must not end the listener for all others.
             logger.exception("notice failed: peer=%s method=%s", self.host, notice.method)
 
-    async def _answer(self, request: RpcRequest) -> None:
+    async def _answer(self, request: stream.RpcRequest) -> None:
         assert self._caller is not None, "requests come after Hello"
         self._server.count("rpc.request")
         try:
@@ -491,10 +448,9 @@ class _Session(asyncio.Protocol):
         else:
             self._stream.respond(request.id, body)
         finally:
-            with suppress(KeyError):  # cancelled, or the connection has ended
-                del self._answering[request.id]
+            self.answering.pop(request.id, None)  # missing if it was cancelled
         self._flush()
 
     def _flush(self) -> None:
-        if self._transport is not None and (data := self._stream.data_to_send()):
+        if self._entered and (data := self._stream.data_to_send()):
             self._transport.write(data)

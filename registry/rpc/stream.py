@@ -164,7 +164,9 @@ class Stream:
         self._side = side
         self._hello = hello
         self._limits = limits or ConnectionLimits()
-        self._phase = StreamPhase.OPENING
+        sizes = (self._limits.request_bytes_max, self._limits.frame_bytes_max)
+        self._send_max, self._receive_max = sizes if side is Side.DIALLER else reversed(sizes)
+        self.phase = StreamPhase.OPENING
         self._preface_left = PREFACE if side is Side.ACCEPTOR else b""
         self._received = bytearray()
         self._outgoing: list[bytes] = []
@@ -175,10 +177,6 @@ class Stream:
         if side is Side.DIALLER:
             self._outgoing.append(PREFACE)
             self._send(hello)
-
-    @property
-    def phase(self) -> StreamPhase:
-        return self._phase
 
     @property
     def requests_open(self) -> int:
@@ -193,23 +191,21 @@ class Stream:
 
     def data_to_send(self) -> bytes:
         """Return all bytes to write now. Each byte is returned once."""
-        if len(self._outgoing) == 1:
-            return self._outgoing.pop()
         data = b"".join(self._outgoing)
         self._outgoing.clear()
         return data
 
     def welcome(self) -> None:
         """Accept a peer that has said Hello."""
-        self._require(Side.ACCEPTOR, StreamPhase.OPENING)
+        self._validate_state(Side.ACCEPTOR, StreamPhase.OPENING)
         if self.peer is None:
             raise LocalProtocolError("the peer has not said Hello yet")
-        self._phase = StreamPhase.OPEN
+        self.phase = StreamPhase.OPEN
         self._send(self._hello)
 
     def request(self, method: str, body: bytes) -> int:
         """Send a request. Returns the id of its answer. Raises `TooLarge`, `Overloaded`."""
-        self._require(Side.DIALLER, StreamPhase.OPEN)
+        self._validate_state(Side.DIALLER, StreamPhase.OPEN)
         if len(self._open) >= self._limits.requests_max:
             raise Overloaded(f"{len(self._open)} requests to this server are under way")
         request_id = self._last_id + 1
@@ -220,64 +216,63 @@ class Stream:
 
     def notice(self, method: str, body: bytes) -> None:
         """Send a message that needs no answer. Raises `TooLarge`."""
-        self._require(Side.DIALLER, StreamPhase.OPEN)
+        self._validate_state(Side.DIALLER, StreamPhase.OPEN)
         self._send(RpcNotice(method, body))
 
     def cancel(self, request_id: int) -> None:
         """Cancel a request. Does nothing if it was already answered."""
-        if request_id in self._open and self._phase is not StreamPhase.CLOSED:
-            self._open.remove(request_id)
+        if self._close_request(request_id):
             self._send(Cancel(request_id))
 
     def respond(self, request_id: int, body: bytes) -> None:
         """Answer a request, unless it was cancelled. If the answer is too large, send a failure."""
-        if not self._close_request(request_id):
-            return
-        try:
-            self._send(RpcResponse(request_id, body))
-        except TooLarge as problem:
-            self._send(RpcFailure(request_id, fault_of(problem)))
+        self._answer(RpcResponse(request_id, body))
 
     def fail(self, request_id: int, fault: Fault) -> None:
         """Answer a request with an error, unless it was cancelled."""
-        if self._close_request(request_id):
-            self._send(RpcFailure(request_id, fault))
+        self._answer(RpcFailure(request_id, fault))
+
+    def _answer(self, answer: RpcResponse | RpcFailure) -> None:
+        if self._side is not Side.ACCEPTOR:
+            raise LocalProtocolError("only an acceptor answers")
+        if self._close_request(answer.id):
+            try:
+                self._send(answer)
+            except TooLarge as problem:
+                self._send(RpcFailure(answer.id, fault_of(problem)))
 
     def ping(self, token: int) -> None:
-        if self._phase in (StreamPhase.OPEN, StreamPhase.LEAVING):
+        if self.phase in (StreamPhase.OPEN, StreamPhase.LEAVING):
             self._send(RpcPing(token))
 
     def goodbye(self, reason: str) -> None:
         """Announce the end of the connection. An acceptor also refuses a new peer with it."""
-        if self._phase is StreamPhase.CLOSED:
+        if self.phase is StreamPhase.CLOSED:
             return
-        self._phase = StreamPhase.LEAVING
+        self.phase = StreamPhase.LEAVING
         self._send(Goodbye(reason))
 
     def close(self) -> None:
         """End the connection. Nothing more is sent."""
-        self._phase = StreamPhase.CLOSED
+        self.phase = StreamPhase.CLOSED
         self._open.clear()
         self._received.clear()
         self._outgoing.clear()
 
-    def _require(self, side: Side, phase: StreamPhase) -> None:
+    def _validate_state(self, side: Side, phase: StreamPhase) -> None:
         if self._side is not side:
             raise LocalProtocolError(f"only a {side.value} may do this")
-        if self._phase is not phase:
-            raise LocalProtocolError(f"the connection is {self._phase.value}, not {phase.value}")
+        if self.phase is not phase:
+            raise LocalProtocolError(f"the connection is {self.phase.value}, not {phase.value}")
 
     def _close_request(self, request_id: int) -> bool:
-        if self._side is not Side.ACCEPTOR:
-            raise LocalProtocolError("only an acceptor answers")
-        if request_id not in self._open:
-            return False
-        self._open.remove(request_id)
-        return True
+        was_open = request_id in self._open
+        self._open.discard(request_id)
+        return was_open
 
     def _send(self, frame: AnyFrame) -> None:
         raw = _encoder.encode(frame)
-        limit = self._bytes_max(self._side)
+        limit = self._send_max
         if len(raw) > limit:
             raise TooLarge(
                 f"a message of {len(raw)} bytes is over the limit of {limit}; ask for less at a "
@@ -294,17 +289,17 @@ class Stream:
         dropped, and requests beyond the limit are refused. Raises `RemoteProtocolError`; the stream
         is then closed.
         """
-        if self._phase is StreamPhase.CLOSED:
+        if self.phase is StreamPhase.CLOSED:
             return []
         self._received += data
         try:
-            self._check_preface()
+            self._read_preface()
             return self._frames()
         except RemoteProtocolError:
             self.close()
             raise
 
-    def _check_preface(self) -> None:
+    def _read_preface(self) -> None:
         if not self._preface_left:
             return
         have = bytes(self._received[: len(self._preface_left)])
@@ -318,7 +313,8 @@ class Stream:
         start = 0
         while not self._preface_left and len(self._received) >= start + _LENGTH.size:
             (length,) = _LENGTH.unpack_from(self._received, start)
-            if length > self._frame_bytes_max():
+            opening = self.phase is StreamPhase.OPENING
+            if length > (self._limits.hello_bytes_max if opening else self._receive_max):
                 raise RemoteProtocolError(f"a frame of {length} bytes is over the limit")
             end = start + _LENGTH.size + length
             if len(self._received) < end:
@@ -330,16 +326,6 @@ class Stream:
         del self._received[:start]
         return found
 
-    def _frame_bytes_max(self) -> int:
-        if self._phase is StreamPhase.OPENING:
-            return self._limits.hello_bytes_max
-        sender = Side.DIALLER if self._side is Side.ACCEPTOR else Side.ACCEPTOR
-        return self._bytes_max(sender)
-
-    def _bytes_max(self, sender: Side) -> int:
-        limits = self._limits
-        return limits.request_bytes_max if sender is Side.DIALLER else limits.frame_bytes_max
-
     def _decode(self, start: int, end: int) -> AnyFrame:
         try:
             with memoryview(self._received) as view:
@@ -349,23 +335,23 @@ class Stream:
 
     def _handle(self, frame: AnyFrame) -> bool:
         """Update the state. Returns whether the caller must handle the frame."""
-        opening = self._phase is StreamPhase.OPENING
+        opening = self.phase is StreamPhase.OPENING
         welcome = _ALLOWED_FIRST[self._side] if opening else _ALLOWED[self._side]
         if not isinstance(frame, welcome) or (opening and self.peer is not None):
             raise RemoteProtocolError(f"{type(frame).__name__} is out of place here")
         if isinstance(frame, Hello):
             self._handle_hello(frame)
         elif isinstance(frame, Goodbye):
-            self._phase = StreamPhase.LEAVING
+            self.phase = StreamPhase.LEAVING
         elif isinstance(frame, RpcPing):
             self._send(Pong(frame.token))
             return False
         elif isinstance(frame, RpcRequest):
             return self._handle_request(frame)
         elif isinstance(frame, RpcResponse | RpcFailure):
-            return self._handle_answer(frame.id)
+            return self._handle_end(frame.id, "an answer to request {}, which was never sent")
         elif isinstance(frame, Cancel):
-            return self._handle_cancel(frame.id)
+            return self._handle_end(frame.id, "request {} was cancelled but never sent")
         return True
 
     def _handle_hello(self, hello: Hello) -> None:
@@ -373,7 +359,7 @@ class Stream:
             raise RemoteProtocolError(f"protocol version {hello.version} does not exist")
         self.peer = hello
         if self._side is Side.DIALLER:
-            self._phase = StreamPhase.OPEN
+            self.phase = StreamPhase.OPEN
 
     def _handle_request(self, request: RpcRequest) -> bool:
         if request.id <= self._last_id:
@@ -386,18 +372,8 @@ class Stream:
         self._open.add(request.id)
         return True
 
-    def _handle_answer(self, request_id: int) -> bool:
+    def _handle_end(self, request_id: int, unknown: str) -> bool:
+        """Close a request. It is closed already if its answer and its Cancel have crossed."""
         if not 0 < request_id <= self._last_id:
-            raise RemoteProtocolError(f"an answer to request {request_id}, which was never sent")
-        if request_id not in self._open:
-            return False  # sent before our Cancel arrived
-        self._open.remove(request_id)
-        return True
-
-    def _handle_cancel(self, request_id: int) -> bool:
-        if not 0 < request_id <= self._last_id:
-            raise RemoteProtocolError(f"request {request_id} was cancelled but never sent")
-        if request_id not in self._open:
-            return False  # sent before our answer arrived
-        self._open.remove(request_id)
-        return True
+            raise RemoteProtocolError(unknown.format(request_id))
+        return self._close_request(request_id)

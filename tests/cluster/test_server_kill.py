@@ -23,7 +23,8 @@ import pytest
 import support
 from registry.agent.client_backend import ClientBackend
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError
-from registry.rpc import Hello, Pool
+from registry.rpc.pool import Pool
+from registry.rpc.stream import Hello
 from registry.server.rpc.calls import FactsCall
 from registry.state.base import ReadOptions
 from registry.state.key_listings import KvList
