@@ -10,7 +10,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -21,22 +21,13 @@ from dns.rdatatype import RdataType
 
 from registry.agent import prepared_queries
 from registry.agent.facade import AgentFacade
-from registry.agent.prepared_queries import QueryResult
-from registry.dns import recursors
-from registry.dns.messages import (
-    DnsRequest,
-    Malformed,
-    Unanswerable,
-    encode_error,
-    encode_reply,
-    read_question,
-    records_max,
-)
-from registry.dns.resolver import Choose, Read, Recurse, Reply, Resolver, RunPreparedQuery, Step
+from registry.dns import messages, recursors
+from registry.dns.messages import DnsRequest, encode_error
+from registry.dns.resolver import Choose, Read, Recurse, Reply, Step, Steps, resolve
 from registry.dns.rules import Rules
 from registry.errors import ConfigError, NoPath, RegistryError
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
-from registry.state.base import ReadOptions, ReadResult
+from registry.state.base import ReadOptions
 from registry.state.catalog.health import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
 
@@ -52,9 +43,9 @@ STALE_MS = 5000
 class Answerer:
     """Answers DNS packets from the state that one agent can read."""
 
-    def __init__(self, agent: AgentFacade, *, chance: random.Random | None = None) -> None:
+    def __init__(self, agent: AgentFacade) -> None:
         """Raise `ConfigError` if a configured domain name is invalid."""
-        self._chance = chance or random.Random()
+        self._chance = random.Random()
         self._failure_logged_at = -1.0
         self.configure(agent)
 
@@ -69,7 +60,6 @@ class Answerer:
         given = agent.config.dns_config
         self.agent, self.rules = agent, rules
         self._filters: Sequence[DnsFilter] = filters
-        self._resolver = Resolver(rules, self._chance)
         self._options = ReadOptions(
             mode="stale" if given.allow_stale else "default",
             max_stale_ms=given.max_stale_ns // MILLISECOND if given.allow_stale else None,
@@ -84,10 +74,10 @@ class Answerer:
         """Return the response, or None to drop the question. Raises only `CancelledError`."""
         started = time.perf_counter_ns()
         try:
-            request = read_question(packet, client[0], over_tcp=over_tcp)
-        except Unanswerable:
+            request = messages.read_question(packet, client[0], over_tcp=over_tcp)
+        except messages.Unanswerable:
             return None
-        except Malformed as problem:
+        except messages.Malformed as problem:
             return problem.answer
         rules = self.rules
         try:
@@ -118,11 +108,11 @@ class Answerer:
             return encode_error(request, Rcode.BADVERS, rules)
         if request.rdclass not in (RdataClass.IN, RdataClass.ANY):
             return encode_error(request, Rcode.REFUSED, rules)
-        question = replace(request.question, records_max=records_max(request, rules))
-        steps = self._resolver.resolve(question, int(time.time()))
+        question = replace(request.question, records_max=messages.records_max(request, rules))
+        steps = resolve(question, rules, self._chance, int(time.time()))
         reply = await self._run_steps(steps, rules)
         if reply is not None:
-            return encode_reply(request, reply, rules)
+            return messages.encode_reply(request, reply, rules)
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
         forwarded = await recursors.forward(request.message, rules, over_tcp=request.over_tcp)
         if forwarded is None:
@@ -130,9 +120,7 @@ class Answerer:
         forwarded.flags |= dns.flags.RA
         return forwarded.to_wire(want_shuffle=False)
 
-    async def _run_steps(
-        self, steps: Generator[Step, Any, Reply | None], rules: Rules
-    ) -> Reply | None:
+    async def _run_steps(self, steps: Steps[Reply | None], rules: Rules) -> Reply | None:
         try:
             step = next(steps)
             while True:
@@ -149,36 +137,24 @@ class Answerer:
             steps.close()
 
     async def _perform(self, step: Step, rules: Rules) -> Any:
-        if isinstance(step, Read | RunPreparedQuery):
-            async with asyncio.timeout(LIMIT_S):
-                return await (self._read(step) if isinstance(step, Read) else self._run_query(step))
         if isinstance(step, Recurse):
             return await recursors.resolve_alias(step.name, step.rdtype, rules)
-        return await self._apply_filters(step)
-
-    async def _read(self, step: Read) -> Any:
-        result = await self._agent_for(step.datacenter).read(step.query, self._options)
-        self._count(result)
-        return result.value
-
-    async def _run_query(self, step: RunPreparedQuery) -> QueryResult:
-        agent = self._agent_for(step.datacenter)
-        ran = await prepared_queries.execute(agent, step.query, self._options)
-        self._count(ran.meta)
-        return ran
-
-    def _agent_for(self, datacenter: str) -> AgentFacade:
-        """Return the facade for a datacenter ("" for the local one). Raise `NoPath`."""
-        if not datacenter or datacenter == self.rules.datacenter:
-            return self.agent
-        agent = self.agent.elsewhere(datacenter)
+        if isinstance(step, Choose):
+            return await self._apply_filters(step)
+        is_local = step.datacenter in ("", rules.datacenter)
+        agent = self.agent if is_local else self.agent.elsewhere(step.datacenter)
         if agent is None:
             raise NoPath
-        return agent
-
-    def _count(self, result: ReadResult) -> None:
-        if result.mode == "stale" and result.last_contact_ms > STALE_MS:
+        async with asyncio.timeout(LIMIT_S):
+            if isinstance(step, Read):
+                meta = await agent.read(step.query, self._options)
+                result = meta.value
+            else:
+                result = await prepared_queries.execute(agent, step.query, self._options)
+                meta = result.meta
+        if meta.mode == "stale" and meta.last_contact_ms > STALE_MS:
             self.agent.metrics.count("dns.stale_queries")
+        return result
 
     async def _apply_filters(self, step: Choose) -> list[InstanceHealth]:
         """Return the instances that all plugin filters keep. Filters run one after another."""

@@ -7,8 +7,8 @@ each record, and dnspython groups records into sets, which loses their order.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable
+from dataclasses import dataclass
 
 import dns.flags
 import dns.message
@@ -19,13 +19,7 @@ from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from registry.dns.names import zone_of
-from registry.dns.records import (
-    SRV_TARGET_AT,
-    AnswerRecord,
-    NameLabels,
-    Record,
-    distinct,
-)
+from registry.dns.records import SRV_TARGET_AT, NameLabels, Record, distinct, name_size
 from registry.dns.resolver import RECORDS_MAX, Question, Reply
 from registry.dns.rules import Rules
 
@@ -68,9 +62,11 @@ class Unanswerable(Exception):
 class Malformed(Exception):
     """The packet only gets an error code. `answer` is the complete response."""
 
-    def __init__(self, answer: bytes) -> None:
-        super().__init__(answer)
-        self.answer = answer
+    def __init__(self, packet: bytes, rcode: Rcode) -> None:
+        # Only a header, because the rest of the packet could not be decoded.
+        number, flags = struct.unpack_from("!HH", packet)
+        flags = dns.flags.QR | (flags & (0x7800 | dns.flags.RD)) | rcode
+        self.answer = _HEADER.pack(number, flags, 0, 0, 0, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +77,8 @@ class DnsRequest:
     question: Question
     rdclass: int
     over_tcp: bool
-
-    @property
-    def payload(self) -> int:
-        """UDP size that the client announces with EDNS, or 0."""
-        return self.message.payload if self.message.edns >= 0 else 0
+    #: Largest response that the client accepts.
+    bytes_max: int
 
 
 def read_question(packet: bytes, client: str, *, over_tcp: bool) -> DnsRequest:
@@ -93,24 +86,21 @@ def read_question(packet: bytes, client: str, *, over_tcp: bool) -> DnsRequest:
     if len(packet) < HEADER_BYTES or packet[2] & 0x80:
         raise Unanswerable
     if packet[2] >> 3 & 0x0F != Opcode.QUERY:
-        raise Malformed(_header_only(packet, Rcode.NOTIMP))
+        raise Malformed(packet, Rcode.NOTIMP)
     if not _is_question(packet):
-        raise Malformed(_header_only(packet, Rcode.FORMERR))
+        raise Malformed(packet, Rcode.FORMERR)
     try:
         message = dns.message.from_wire(packet, keyring=False, ignore_trailing=True)
     except Exception as problem:
         # Every decoding error is caused by the client's packet.
-        raise Malformed(_header_only(packet, Rcode.FORMERR)) from problem
+        raise Malformed(packet, Rcode.FORMERR) from problem
     entry = message.question[0]
     subnet = _subnet(message)
-    question = Question(
-        entry.name,
-        entry.rdtype,
-        client,
-        subnet.address if subnet is not None else "",
-        message.edns >= 0,
-    )
-    return DnsRequest(message, question, entry.rdclass, over_tcp)
+    network = subnet.address if subnet is not None else ""
+    question = Question(entry.name, entry.rdtype, client, network, message.edns >= 0)
+    announced = message.payload if message.edns >= 0 else 0
+    limit = MESSAGE_BYTES_MAX if over_tcp else min(max(UDP_BYTES, announced), DATAGRAM_BYTES_MAX)
+    return DnsRequest(message, question, entry.rdclass, over_tcp, limit)
 
 
 def _is_question(packet: bytes) -> bool:
@@ -118,13 +108,6 @@ def _is_question(packet: bytes) -> bool:
     # An IXFR question has a record in its authority section.
     is_short = answers == 0 and authority <= 1 and additional <= QUESTION_ADDITIONAL_MAX
     return questions == 1 and is_short and len(packet) <= QUESTION_BYTES_MAX
-
-
-def _header_only(packet: bytes, rcode: Rcode) -> bytes:
-    """Return a response of only a header, because the rest of the packet could not be decoded."""
-    number, flags = struct.unpack_from("!HH", packet)
-    flags = dns.flags.QR | (flags & (0x7800 | dns.flags.RD)) | rcode
-    return _HEADER.pack(number, flags, 0, 0, 0, 0)
 
 
 def _subnet(message: dns.message.Message) -> ECSOption | None:
@@ -135,8 +118,7 @@ def _subnet(message: dns.message.Message) -> ECSOption | None:
 def encode_error(request: DnsRequest, rcode: Rcode, rules: Rules) -> bytes:
     """Return a response that has an error code and no records."""
     ours = zone_of(request.question.name, rules.domains) is not None
-    reply = Reply(rcode=rcode)
-    return _encode(request, reply, [], [], _opt_record(request, reply), rules, ours=ours)
+    return _Response(request, Reply(rcode=rcode), rules).encode(ours=ours)
 
 
 def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
@@ -145,133 +127,96 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     Additional TXT records are dropped first, then answers from the end together with their
     additional records. If the first answer is still too long, its additional records are dropped.
     """
-    limit, is_small = _size_limit(request), _is_small(request)
-    option = _opt_record(request, reply)
-    most = records_max(request, rules) if reply.are_instances else RECORDS_MAX
-    kept = reply.answers[:most]
-    if _uncompressed_size(request, reply, kept, _additional(kept, reply), option) > limit:
-        room, compress = limit - len(option), rules.compress and not is_small
-        if _count_fitting(request, reply, kept, room, compress=compress) < len(kept):
-            kept = [AnswerRecord(each.record, _without_txt(each.additional)) for each in kept]
-            reply = replace(reply, additional=list(_without_txt(reply.additional)))
-            kept = kept[: max(1, _count_fitting(request, reply, kept, room, compress=compress))]
-    extra = _additional(kept, reply)
+    response = _Response(request, reply, rules)
+    limit, is_small = request.bytes_max, request.bytes_max == UDP_BYTES
+    compress = rules.compress and not is_small  # 512 bytes count without compression
+    if response.plain_size() > limit and response.count_fitting(compress) < len(response.answers):
+        response.omits_txt = True
+        response.keep(max(1, response.count_fitting(compress)))
     while True:
-        packet = _encode(request, reply, kept, extra, option, rules, ours=True)
-        size = _uncompressed_size(request, reply, kept, extra, option) if is_small else len(packet)
-        if size <= limit or not (kept or extra):
+        packet = response.encode()
+        size = response.plain_size() if is_small else len(packet)
+        if size <= limit or not (response.answers or response.extra):
             return packet
-        if len(kept) > 1:
+        if len(response.answers) > 1:
             # The estimate was too low. Names can only be compressed if an earlier copy is in the
             # first 16 KiB of the packet.
-            kept = kept[: max(1, len(kept) * limit // size)]
-            extra = _additional(kept, reply)
-        elif extra:
-            extra = extra[: len(extra) * limit // size]
+            response.keep(max(1, len(response.answers) * limit // size))
+        elif response.extra:
+            del response.extra[len(response.extra) * limit // size :]
         else:
-            kept = []
-
-
-def _size_limit(request: DnsRequest) -> int:
-    if request.over_tcp:
-        return MESSAGE_BYTES_MAX
-    return min(max(UDP_BYTES, request.payload), DATAGRAM_BYTES_MAX)
-
-
-def _is_small(request: DnsRequest) -> bool:
-    """Whether the client accepts 512 bytes at most, announced or by default."""
-    return _size_limit(request) == UDP_BYTES
+            response.answers = []
 
 
 def records_max(request: DnsRequest, rules: Rules) -> int:
     """Return how many instances an answer may have. The message size may allow fewer."""
-    if _is_small(request):
+    if request.bytes_max == UDP_BYTES:
         return rules.udp_answer_limit
     most = SRV_RECORDS_MAX if request.question.rdtype == RdataType.SRV else RECORDS_MAX
-    return min(most, _size_limit(request) // RECORD_BYTES_MIN)
+    return min(most, request.bytes_max // RECORD_BYTES_MIN)
 
 
-def _additional(answers: Sequence[AnswerRecord], reply: Reply) -> list[Record]:
-    about = [record for each in answers for record in each.additional]
-    return distinct([*about, *reply.additional])
+class _Response:
+    """The part of a reply that is sent: its first `answers`, and the additional records `extra`."""
 
+    def __init__(self, request: DnsRequest, reply: Reply, rules: Rules) -> None:
+        self._request, self._reply, self._rules = request, reply, rules
+        self._option = _opt_record(request, reply)
+        self.omits_txt = False
+        self.keep(records_max(request, rules) if reply.are_instances else RECORDS_MAX)
 
-def _without_txt(records: Iterable[Record]) -> tuple[Record, ...]:
-    return tuple(each for each in records if each.rdtype != RdataType.TXT)
+    def keep(self, count: int) -> None:
+        self.answers = self._reply.answers[:count]
+        about = [record for each in self.answers for record in each.additional]
+        self.extra = distinct(self._wanted(about + self._reply.additional))
 
+    def _wanted(self, additional: Iterable[Record]) -> Iterable[Record]:
+        if not self.omits_txt:
+            return additional
+        return [each for each in additional if each.rdtype != RdataType.TXT]
 
-def _count_fitting(
-    request: DnsRequest, reply: Reply, answers: list[AnswerRecord], limit: int, *, compress: bool
-) -> int:
-    """Return how many answers, from the first, fit together with their additional records.
+    def _records(self) -> list[Record]:
+        return [each.record for each in self.answers] + self._reply.authority + self.extra
 
-    The additional section follows all answers, so its size is measured in a separate packet that
-    shares the compressed names.
-    """
-    names: dict[NameLabels, int] | None = {} if compress else None
-    packet, besides = _Packet(request, names), _Packet(request, names)
-    limit += besides.size
-    besides.add(*reply.authority, *reply.additional)
-    seen: set[Record] = set()
-    for count, answer in enumerate(answers):
-        packet.add(answer.record)
-        besides.add(*(record for record in answer.additional if record not in seen))
-        seen.update(answer.additional)
-        if packet.size + besides.size > limit:
-            return count
-    return len(answers)
+    def count_fitting(self, compress: bool) -> int:
+        """Return how many answers, from the first, fit together with their additional records.
 
+        The additional section follows all answers, so its size is measured in a separate packet
+        that shares the compressed names.
+        """
+        names: dict[NameLabels, int] | None = {} if compress else None
+        packet, besides = _Packet(self._request, names), _Packet(self._request, names)
+        limit = self._request.bytes_max - len(self._option) + len(besides.out)
+        besides.add(*self._reply.authority, *self._wanted(self._reply.additional))
+        seen: set[Record] = set()
+        for count, answer in enumerate(self.answers):
+            packet.add(answer.record)
+            besides.add(*(each for each in self._wanted(answer.additional) if each not in seen))
+            seen.update(answer.additional)
+            if len(packet.out) + len(besides.out) > limit:
+                return count
+        return len(self.answers)
 
-def _uncompressed_size(
-    request: DnsRequest,
-    reply: Reply,
-    kept: Sequence[AnswerRecord],
-    extra: Sequence[Record],
-    option: bytes,
-) -> int:
-    """Return the size without compression. This size counts if the limit is 512 bytes."""
-    question = HEADER_BYTES + _name_size(request.question.name.labels) + 4
-    records = (*(each.record for each in kept), *reply.authority, *extra)
-    return question + sum(map(_size_of, records)) + len(option)
+    def plain_size(self) -> int:
+        """Return the size without compression."""
+        question = HEADER_BYTES + name_size(self._request.question.name.labels) + 4
+        sizes = (name_size(each.owner) + _RECORD.size + len(each.data) for each in self._records())
+        return question + sum(sizes) + len(self._option)
 
-
-def _size_of(record: Record) -> int:
-    return _name_size(record.owner) + _RECORD.size + len(record.data)
-
-
-def _name_size(labels: NameLabels) -> int:
-    return sum(map(len, labels)) + len(labels)
-
-
-def _encode(
-    request: DnsRequest,
-    reply: Reply,
-    kept: Sequence[AnswerRecord],
-    extra: Sequence[Record],
-    option: bytes,
-    rules: Rules,
-    *,
-    ours: bool,
-) -> bytes:
-    packet = _Packet(request, {} if rules.compress else None)
-    packet.add(*(each.record for each in kept), *reply.authority, *extra)
-    flags = dns.flags.QR | (request.message.flags & _QUERY_FLAGS) | (reply.rcode & 0x0F)
-    flags |= dns.flags.AA if ours else 0
-    flags |= (
-        dns.flags.TC if _reports_truncation(reply, rules) and len(kept) < len(reply.answers) else 0
-    )
-    flags |= dns.flags.RA if rules.recursors else 0
-    counts = (1, len(kept), len(reply.authority), len(extra) + bool(option))
-    return packet.finish(_HEADER.pack(request.message.id, flags, *counts)) + option
-
-
-def _reports_truncation(reply: Reply, rules: Rules) -> bool:
-    """Whether the TC flag reports missing records, so that the client retries over TCP.
-
-    A client needs only a few instances of a service, and a retry would cost more than it gains. So
-    for instances `enable_truncate` decides. For other answers every record matters.
-    """
-    return rules.truncate or not reply.are_instances
+    def encode(self, *, ours: bool = True) -> bytes:
+        asked, reply, rules = self._request.message, self._reply, self._rules
+        packet = _Packet(self._request, {} if rules.compress else None)
+        packet.add(*self._records())
+        flags = dns.flags.QR | (asked.flags & _QUERY_FLAGS) | (reply.rcode & 0x0F)
+        flags |= dns.flags.AA if ours else 0
+        flags |= dns.flags.RA if rules.recursors else 0
+        # TC makes the client retry over TCP. It needs only a few instances of a service, and a
+        # retry would cost more than it gains. So for instances `enable_truncate` decides.
+        if len(self.answers) < len(reply.answers) and (rules.truncate or not reply.are_instances):
+            flags |= dns.flags.TC
+        counts = (1, len(self.answers), len(reply.authority), len(self.extra) + bool(self._option))
+        _HEADER.pack_into(packet.out, 0, asked.id, flags, *counts)
+        return bytes(packet.out) + self._option
 
 
 def _opt_record(request: DnsRequest, reply: Reply) -> bytes:
@@ -293,28 +238,24 @@ def _opt_record(request: DnsRequest, reply: Reply) -> bytes:
 
 
 class _Packet:
-    """A packet under construction. `finish` fills in the header."""
+    """A packet under construction, with room for its header."""
 
     def __init__(self, request: DnsRequest, names: dict[NameLabels, int] | None) -> None:
         """`names` maps names to their offsets for compression; None disables compression."""
-        self._out = bytearray(HEADER_BYTES)
+        self.out = bytearray(HEADER_BYTES)
         self._names = names
         self._write_name(request.question.name.labels)
-        self._out += struct.pack("!HH", request.question.rdtype, request.rdclass)
-
-    @property
-    def size(self) -> int:
-        return len(self._out)
+        self.out += struct.pack("!HH", request.question.rdtype, request.rdclass)
 
     def add(self, *records: Record) -> None:
         for record in records:
             self._write_name(record.owner)
             data = record.data
-            self._out += _RECORD.pack(record.rdtype, RdataClass.IN, record.ttl, len(data))
+            self.out += _RECORD.pack(record.rdtype, RdataClass.IN, record.ttl, len(data))
             if record.target:
                 # Compress later names that end like this one: address records of the target follow.
-                self._remember(record.target, len(self._out) + SRV_TARGET_AT)
-            self._out += data
+                self._remember(record.target, len(self.out) + SRV_TARGET_AT)
+            self.out += data
 
     def _remember(self, labels: NameLabels, place: int) -> None:
         """Record the offset of an uncompressed name, so that later names can point to it."""
@@ -330,7 +271,7 @@ class _Packet:
 
     def _write_name(self, labels: NameLabels) -> None:
         """Write a name. Replace its end by a pointer if it was written before (RFC 1035, 4.1.4)."""
-        out, names = self._out, self._names
+        out, names = self.out, self._names
         for at, label in enumerate(labels):
             if names is not None and label:
                 end = labels[at:]
@@ -341,7 +282,3 @@ class _Packet:
                     names[end] = len(out)
             out.append(len(label))
             out += label
-
-    def finish(self, header: bytes) -> bytes:
-        self._out[:HEADER_BYTES] = header
-        return bytes(self._out)

@@ -7,6 +7,7 @@ compared, measured and written for every question.
 from __future__ import annotations
 
 import ipaddress
+import re
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -36,6 +37,7 @@ _VALUE_ONLY_PREFIX = "rfc1035-"
 #: Name of the tagged address for clients in other datacenters.
 _WAN = "wan"
 
+_OUTER_BLANKS = re.compile(r"\A[ \t]+|(?<![ \t])[ \t]+\Z")
 
 _SRV = struct.Struct("!HHH")
 #: Offset of the target in the data of an SRV record, after priority, weight and port.
@@ -133,16 +135,9 @@ def srv_record(owner: NameLabels, ttl: int, weight: int, port: int, target: Name
     return Record(owner, ttl, RdataType.SRV, data, target)
 
 
-def cname_record(owner: NameLabels, ttl: int, target: NameLabels) -> Record:
-    return Record(owner, ttl, RdataType.CNAME, name_bytes(target))
-
-
-def ptr_record(owner: NameLabels, target: NameLabels) -> Record:
-    return Record(owner, 0, RdataType.PTR, name_bytes(target))
-
-
-def ns_record(zone: NameLabels, ttl: int, target: NameLabels) -> Record:
-    return Record(zone, ttl, RdataType.NS, name_bytes(target))
+def name_record(owner: NameLabels, ttl: int, rdtype: int, target: NameLabels) -> Record:
+    """Return a record whose data is a name: CNAME, NS or PTR."""
+    return Record(owner, ttl, rdtype, name_bytes(target))
 
 
 def soa_record(zone: NameLabels, soa: Soa, now_s: int) -> Record:
@@ -153,14 +148,18 @@ def soa_record(zone: NameLabels, soa: Soa, now_s: int) -> Record:
     return Record(zone, times[3], RdataType.SOA, data)
 
 
-def name_bytes(labels: NameLabels) -> bytes:
+def name_bytes(labels: Iterable[bytes]) -> bytes:
     return b"".join([bytes((len(label),)) + label for label in labels])
+
+
+def name_size(labels: NameLabels) -> int:
+    return sum(map(len, labels)) + len(labels)
 
 
 def below(zone: NameLabels, *labels: bytes) -> NameLabels | None:
     """Return a name below a domain, or None if it is too long."""
     name = (*labels, *zone)
-    return name if sum(map(len, name)) + len(name) <= NAME_BYTES_MAX else None
+    return name if name_size(name) <= NAME_BYTES_MAX else None
 
 
 def name_below(zone: NameLabels, name: str, kind: str, datacenter: str) -> NameLabels | None:
@@ -189,21 +188,16 @@ def _txt_text(key: str, value: str) -> str:
     """Return `key=value`, with special characters in the key escaped (RFC 1464)."""
     if key.lower().startswith(_VALUE_ONLY_PREFIX):
         return value
-    inner = key.strip(" \t")
-    before, after = key[: len(key) - len(key.lstrip(" \t"))], ""
-    if inner:
-        after = key[len(before) + len(inner) :]
-    quoted = inner.replace("`", "``").replace("=", "`=")
-    blanks = ["".join(f"`{blank}" for blank in each) for each in (before, after)]
-    return f"{blanks[0]}{quoted}{blanks[1]}={value.replace('`', '``')}"
+    key = key.replace("`", "``").replace("=", "`=")
+    key = _OUTER_BLANKS.sub(lambda blanks: "".join(f"`{each}" for each in blanks[0]), key)
+    return f"{key}={value.replace('`', '``')}"
 
 
 def _txt_data(text: str) -> bytes:
-    """Split text into character strings, each with a length byte."""
+    """Split text into character strings. Each has a length byte, like the labels of a name."""
     raw = text.encode("utf-8", "replace")
     cuts = range(0, len(raw) or 1, _TXT_BYTES_MAX)
-    parts = [raw[at : at + _TXT_BYTES_MAX] for at in cuts]
-    return b"".join([bytes((len(part),)) + part for part in parts])
+    return name_bytes(raw[at : at + _TXT_BYTES_MAX] for at in cuts)
 
 
 def is_critical(instance: InstanceHealth) -> bool:

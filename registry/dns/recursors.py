@@ -6,6 +6,8 @@ import asyncio
 import logging
 import socket
 from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
 
 import dns.asyncbackend
 import dns.asyncquery
@@ -32,7 +34,17 @@ _PAYLOAD = 1232
 
 _BACKEND = dns.asyncbackend.get_backend("asyncio")
 
-Ask = Callable[[QueryMessage, str, int, float], Awaitable[Message]]
+_over_tcp = partial(dns.asyncquery.tcp, backend=_BACKEND)
+_over_udp = partial(
+    dns.asyncquery.udp, ignore_unexpected=True, ignore_errors=True, backend=_BACKEND
+)
+
+
+async def _over_either(*arguments: Any) -> Message:
+    try:
+        return await _over_udp(*arguments, raise_on_truncation=True)
+    except dns.message.Truncated:
+        return await _over_tcp(*arguments)
 
 
 async def forward(request: Message, rules: Rules, *, over_tcp: bool) -> Message | None:
@@ -65,12 +77,14 @@ async def resolve_alias(name: Name, rdtype: int, rules: Rules) -> list[Record]:
     ]
 
 
-async def _first_answer(query: QueryMessage, rules: Rules, ask: Ask) -> Message | None:
+async def _first_answer(
+    query: QueryMessage, rules: Rules, ask: Callable[..., Awaitable[Message]]
+) -> Message | None:
     for recursor in rules.recursors:
         try:
             async with asyncio.timeout(rules.recursor_timeout_s):
                 host, port = await _address(recursor)
-            answer = await ask(query, host, port, rules.recursor_timeout_s)
+            answer = await ask(query, host, rules.recursor_timeout_s, port)
         except (dns.exception.DNSException, OSError, EOFError, ValueError) as problem:
             reason = " ".join(str(problem).split()) or type(problem).__name__
             logger.debug('recursor failed: recursor=%s error="%s"', recursor, reason)
@@ -78,23 +92,6 @@ async def _first_answer(query: QueryMessage, rules: Rules, ask: Ask) -> Message 
         if answer.rcode() in _FINAL:
             return answer
     return None
-
-
-async def _over_udp(query: QueryMessage, host: str, port: int, timeout_s: float) -> Message:
-    return await dns.asyncquery.udp(
-        query, host, timeout_s, port, ignore_unexpected=True, ignore_errors=True, backend=_BACKEND
-    )
-
-
-async def _over_tcp(query: QueryMessage, host: str, port: int, timeout_s: float) -> Message:
-    return await dns.asyncquery.tcp(query, host, timeout_s, port, backend=_BACKEND)
-
-
-async def _over_either(query: QueryMessage, host: str, port: int, timeout_s: float) -> Message:
-    answer, _ = await dns.asyncquery.udp_with_fallback(
-        query, host, timeout_s, port, ignore_unexpected=True, ignore_errors=True, backend=_BACKEND
-    )
-    return answer
 
 
 async def _address(recursor: str) -> tuple[str, int]:

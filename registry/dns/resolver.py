@@ -1,6 +1,6 @@
 """The core: takes a question, yields the steps it needs, and returns a reply.
 
-`Resolver.resolve` is a generator. The caller performs each step and sends the result back:
+`resolve` is a generator. The caller performs each step and sends the result back:
 
 - `Read`: the value of a query on the state
 - `RunPreparedQuery`: the result of a prepared query
@@ -10,7 +10,7 @@
 The caller throws an error of a read into the generator. Errors that the core does not handle come
 out again and become SERVFAIL.
 
-    steps = resolver.resolve(question, now_s)
+    steps = resolve(question, rules, chance, now_s)
     step = next(steps)
     while True: step = steps.send(do(step))      # StopIteration holds the reply
 
@@ -21,48 +21,20 @@ Randomness comes from the `random.Random` passed in, time from an argument.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator
+import string
+from collections.abc import Generator
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, TypeVar
 
 from dns.name import Name
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 from registry.agent.prepared_queries import QueryResult
-from registry.dns.names import (
-    Lookup,
-    LookupKind,
-    domain_name,
-    parse,
-    reversed_address,
-    zone_of,
-)
-from registry.dns.records import (
-    TTL_MAX,
-    AnswerRecord,
-    InstanceAddress,
-    NameLabels,
-    Record,
-    address_name,
-    address_of,
-    address_record,
-    cname_record,
-    distinct,
-    ip_of,
-    is_critical,
-    matches_type,
-    meta_records,
-    name_below,
-    ns_record,
-    place_of,
-    port_named,
-    ptr_record,
-    soa_record,
-    srv_record,
-    weight_of,
-)
-from registry.dns.rules import Rules
+from registry.dns import records
+from registry.dns.names import Lookup, LookupKind, domain_name, parse, reversed_address, zone_of
+from registry.dns.records import AnswerRecord, InstanceAddress, NameLabels, Record
+from registry.dns.rules import Rules, ttl_seconds
 from registry.errors import NoPath
 from registry.state.base import Query
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
@@ -74,11 +46,8 @@ from registry.state.catalog.queries import (
 )
 from registry.state.mesh.entries import IngressHealth
 from registry.state.prepared import ExecuteQuery, Execution
-from registry.values.catalog import Node
-from registry.values.durations import SECOND, parse_duration
-
-#: Every server is an instance of this service.
-SERVERS = "consul"
+from registry.values.catalog import SERVERS_SERVICE_ID, Node
+from registry.values.durations import parse_duration
 
 #: Most name servers in an NS answer.
 NAME_SERVERS_MAX = 3
@@ -92,9 +61,7 @@ ALIAS_RECORDS_MAX = 5
 #: Most records in an answer of any size.
 RECORDS_MAX = 4096
 
-_ADDRESS_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY)
-_NODE_TYPES = (*_ADDRESS_TYPES, RdataType.CNAME, RdataType.TXT)
-_INSTANCE_TYPES = (*_NODE_TYPES, RdataType.SRV)
+_NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
 _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 
 
@@ -167,107 +134,122 @@ class Reply:
     are_instances: bool = False
 
 
-Steps = Generator[Step, Any, Reply]
+T = TypeVar("T")
+Steps = Generator[Step, Any, T]
 
 
-class Resolver:
-    """Answers questions by the DNS configuration of one agent."""
-
-    def __init__(self, rules: Rules, chance: random.Random) -> None:
-        self.rules = rules
-        self._chance = chance
-        self._find: dict[LookupKind, Callable[[_Request], Steps]] = {
-            LookupKind.ZONE: self._zone,
-            LookupKind.NODE: self._node,
-            LookupKind.SERVICE: self._service,
-            LookupKind.CONNECT: self._service,
-            LookupKind.INGRESS: self._service,
-            LookupKind.QUERY: self._query,
-        }
-
-    def resolve(self, question: Question, now_s: int) -> Generator[Step, Any, Reply | None]:
-        if question.rdtype in (RdataType.PTR, RdataType.ANY):
-            address = reversed_address(question.name)
-            if address is not None:
-                return (yield from self._reverse(question, address))
-        zone = zone_of(question.name, self.rules.domains)
-        if zone is not None:
-            return (yield from self._resolve_ours(question, zone, now_s, depth=0))
+def resolve(
+    question: Question, rules: Rules, chance: random.Random, now_s: int
+) -> Steps[Reply | None]:
+    """Answer a question by the DNS configuration of one agent."""
+    may_be_reverse = question.rdtype in (RdataType.PTR, RdataType.ANY)
+    if may_be_reverse and (address := reversed_address(question.name)):
+        return (yield from _reverse(question, rules, address))
+    zone = zone_of(question.name, rules.domains)
+    if zone is None:
         return None
+    return (yield from _Search(question, zone, rules, chance, now_s).reply())
 
-    def _resolve_ours(self, question: Question, zone: Name, now_s: int, *, depth: int) -> Steps:
-        if question.rdtype in _TRANSFERS:
+
+def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | None]:
+    owners: AddressOwners = yield Read(FindAddress(address=address))
+    named = [(each, "node") for each in owners.nodes]
+    named += [(each, "service") for each in owners.services]
+    for name, kind in named:
+        if target := records.name_below(rules.domains[0].labels, name, kind, rules.datacenter):
+            pointer = records.name_record(question.name.labels, 0, RdataType.PTR, target)
+            return Reply([AnswerRecord(pointer)])
+    return None
+
+
+@dataclass
+class _Search:
+    """Finds the reply to one question about a name in one of our domains."""
+
+    question: Question
+    zone: Name
+    rules: Rules
+    chance: random.Random
+    now_s: int
+    depth: int = 0  # number of aliases followed so far
+
+    def __post_init__(self) -> None:
+        self.owner, self.rdtype = self.question.name.labels, self.question.rdtype
+        self.soa = records.soa_record(self.zone.labels, self.rules.soa, self.now_s)
+        #: The datacenter and the TTL of the records. A lookup may change both.
+        self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
+
+    @property
+    def is_wan(self) -> bool:
+        """Whether to return the addresses for clients in other datacenters."""
+        return self.rules.translate_wan and self.datacenter != self.rules.datacenter
+
+    def reply(self) -> Steps[Reply]:
+        if self.rdtype in _TRANSFERS:
             return Reply(rcode=Rcode.NOTIMP)
-        lookup = parse(question.name, zone, question.rdtype)
-        soa = soa_record(zone.labels, self.rules.soa, now_s)
-        nxdomain = Reply(authority=[soa], rcode=Rcode.NXDOMAIN)
+        lookup = parse(self.question.name, self.zone, self.rdtype)
         if lookup is None:
-            return nxdomain
-        request = _Request(question, lookup, zone.labels, soa, nxdomain, now_s, depth)
-        if lookup.kind is LookupKind.ADDRESS:
-            return self._address(request)
+            return self._no_such_name()
+        self.datacenter = lookup.datacenter or self.datacenter
         try:
-            return (yield from self._find[lookup.kind](request))
+            match lookup.kind:
+                case LookupKind.ADDRESS:
+                    return self._address(lookup.name)
+                case LookupKind.ZONE:
+                    return (yield from self._zone())
+                case LookupKind.NODE:
+                    return (yield from self._node(lookup))
+                case LookupKind.QUERY:
+                    return replace((yield from self._query(lookup)), depends_on_subnet=True)
+                case _:
+                    return (yield from self._service(lookup))
         except NoPath:
-            return nxdomain  # the datacenter does not exist
+            return self._no_such_name()  # the datacenter does not exist
+
+    def _no_such_name(self) -> Reply:
+        return Reply(authority=[self.soa], rcode=Rcode.NXDOMAIN)
 
     # Forms of names
 
-    def _zone(self, request: _Request) -> Steps:
-        rdtype, nothing = request.question.rdtype, Reply(authority=[request.soa])
-        if rdtype not in (RdataType.SOA, RdataType.NS, RdataType.ANY):
-            return nothing
-        servers, glue = yield from self._name_servers(request)
-        if rdtype == RdataType.SOA:
-            return Reply([AnswerRecord(request.soa)], servers, glue)
-        answers = [AnswerRecord(each) for each in servers]
-        if rdtype == RdataType.ANY:
-            answers.insert(0, AnswerRecord(request.soa))
-        return Reply(answers, [], glue) if answers else nothing
+    def _zone(self) -> Steps[Reply]:
+        """Answer with the SOA record, and up to `NAME_SERVERS_MAX` random servers as NS records."""
+        if self.rdtype not in (RdataType.SOA, RdataType.NS, RdataType.ANY):
+            return Reply(authority=[self.soa])
+        found: list[InstanceHealth] = yield Read(ServiceHealth(name=SERVERS_SERVICE_ID))
+        nodes = {each.node.node: each.node for each in found if not records.is_critical(each)}
+        glue = [
+            address
+            for node in self.chance.sample(list(nodes.values()), len(nodes))
+            if (name := self._name_of(node))
+            and (address := records.address_record(name, self.ttl, node.address))
+        ][:NAME_SERVERS_MAX]
+        zone = self.zone.labels
+        servers = [records.name_record(zone, self.ttl, RdataType.NS, each.owner) for each in glue]
+        if self.rdtype == RdataType.SOA:
+            return Reply([AnswerRecord(self.soa)], servers, glue)
+        return self._with([self.soa, *servers] if self.rdtype == RdataType.ANY else servers, glue)
 
-    def _name_servers(
-        self, request: _Request
-    ) -> Generator[Step, Any, tuple[list[Record], list[Record]]]:
-        """Return up to `NAME_SERVERS_MAX` random servers as NS records, and their addresses."""
-        found: list[InstanceHealth] = yield Read(ServiceHealth(name=SERVERS))
-        nodes = {each.node.node: each.node for each in found if not is_critical(each)}
-        servers: list[Record] = []
-        glue: list[Record] = []
-        ttl = self.rules.node_ttl
-        for node in self._chance.sample(list(nodes.values()), len(nodes)):
-            target = name_below(request.zone, node.node, "node", self.rules.datacenter)
-            address = None if target is None else address_record(target, ttl, node.address)
-            if target is None or address is None:
-                continue
-            servers.append(ns_record(request.zone, ttl, target))
-            glue.append(address)
-            if len(servers) == NAME_SERVERS_MAX:
-                break
-        return servers, glue
-
-    def _node(self, request: _Request) -> Steps:
-        rdtype, lookup = request.question.rdtype, request.lookup
+    def _node(self, lookup: Lookup) -> Steps[Reply]:
         query = NodeServices(node=lookup.name)
         found: NodeServicesResult | None = yield Read(query, lookup.datacenter)
         if found is None:
-            return request.nxdomain
-        if rdtype not in _NODE_TYPES:
+            return self._no_such_name()
+        if self.rdtype not in _NODE_TYPES:
             return Reply()
-        owner, ttl = request.owner, self.rules.node_ttl
-        meta = meta_records(owner, ttl, found.node.meta)
-        records: list[Record] = []
-        if rdtype != RdataType.TXT:
-            address = address_of(found.node, wan=self._is_wan(lookup))
-            records = yield from self._records_at(request, ttl, address)
-        if rdtype in (RdataType.TXT, RdataType.ANY):
-            records, meta = [*records, *meta], []
-        if not records:
-            return Reply(authority=[request.soa])
-        extra = meta if self.rules.meta_txt else []
-        return Reply([AnswerRecord(each) for each in records], additional=extra)
+        meta = records.meta_records(self.owner, self.ttl, found.node.meta)
+        if self.rdtype == RdataType.TXT:
+            return self._with(meta, [])
+        addresses = yield from self._records_at(records.address_of(found.node, wan=self.is_wan))
+        if self.rdtype == RdataType.ANY:
+            return self._with(addresses + meta, [])
+        return self._with(addresses, meta if self.rules.meta_txt else [])
 
-    def _service(self, request: _Request) -> Steps:
-        lookup = request.lookup
+    def _with(self, answers: list[Record], additional: list[Record]) -> Reply:
+        if not answers:
+            return Reply(authority=[self.soa])
+        return Reply([AnswerRecord(each) for each in answers], additional=additional)
+
+    def _service(self, lookup: Lookup) -> Steps[Reply]:
         query: Query
         if lookup.kind is LookupKind.INGRESS:
             query = IngressHealth(service=lookup.name, passing_only=self.rules.only_passing)
@@ -279,225 +261,144 @@ class Resolver:
                 connect=lookup.kind is LookupKind.CONNECT,
             )
         found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
-        healthy = [each for each in found if not is_critical(each)]
+        healthy = [each for each in found if not records.is_critical(each)]
         if lookup.port:
-            healthy = [each for each in healthy if port_named(each, lookup.port) is not None]
-        self._chance.shuffle(healthy)
-        return (yield from self._instances(request, healthy, self.rules.service_ttl(lookup.name)))
+            healthy = [each for each in healthy if records.port_named(each, lookup.port)]
+        self.chance.shuffle(healthy)
+        self.ttl = self.rules.service_ttl(lookup.name)
+        return (yield from self._instances(healthy, lookup.port))
 
-    def _query(self, request: _Request) -> Steps:
-        lookup, question = request.lookup, request.question
+    def _query(self, lookup: Lookup) -> Steps[Reply]:
         query = ExecuteQuery(name=lookup.name, agent_node=self.rules.node_name)
         ran: QueryResult = yield RunPreparedQuery(query, lookup.datacenter)
         if isinstance(ran.meta.value, Execution) and ran.meta.value.query.service.near == "_ip":
-            client = question.subnet or question.client
+            client = self.question.subnet or self.question.client
             owners: AddressOwners = yield Read(FindAddress(address=client), lookup.datacenter)
             if owners.nodes:
                 nearer = ExecuteQuery(name=lookup.name, agent_node=owners.nodes[0])
                 ran = yield RunPreparedQuery(nearer, lookup.datacenter)
         found = ran.meta.value
         if not isinstance(found, Execution):  # the query does not exist or cannot be run
-            return replace(request.nxdomain, depends_on_subnet=True)
+            return self._no_such_name()
         instances, definition = list(found.instances), found.query
         if ran.failovers or not definition.service.near:
-            self._chance.shuffle(instances)
-        ttl = _query_ttl(definition.dns_ttl)
-        if ttl is None:
-            ttl = self.rules.service_ttl(definition.service.service)
-        there = replace(request, lookup=replace(lookup, datacenter=ran.datacenter.lower()))
-        reply = yield from self._instances(there, instances, ttl)
-        return replace(reply, depends_on_subnet=True)
-
-    def _address(self, request: _Request) -> Reply:
-        text = request.lookup.name
-        if len(text) not in (8, 32):
-            return Reply()
+            self.chance.shuffle(instances)
         try:
-            packed = bytes.fromhex(text)
-        except ValueError:
-            return request.nxdomain
-        if len(packed) * 2 != len(text):
-            return request.nxdomain  # `fromhex` ignores spaces
-        shown = ":".join(text[at : at + 4] for at in range(0, 32, 4))
-        if len(packed) == 4:
-            shown = ".".join(map(str, packed))
-        record = address_record(request.owner, self.rules.node_ttl, shown)
-        assert record is not None
-        if request.question.rdtype in (record.rdtype, RdataType.ANY):
+            self.ttl = ttl_seconds(parse_duration(definition.dns_ttl))
+        except ValueError:  # the query has no TTL, or an invalid one
+            self.ttl = self.rules.service_ttl(definition.service.service)
+        self.datacenter = ran.datacenter.lower() or self.rules.datacenter
+        return (yield from self._instances(instances))
+
+    def _address(self, digits: str) -> Reply:
+        rdtype = {8: RdataType.A, 32: RdataType.AAAA}.get(len(digits))
+        if rdtype is None:
+            return Reply()
+        if not all(digit in string.hexdigits for digit in digits):
+            return self._no_such_name()
+        record = Record(self.owner, self.ttl, rdtype, bytes.fromhex(digits))
+        if self.rdtype in (rdtype, RdataType.ANY):
             return Reply([AnswerRecord(record)])
         return Reply(additional=[record])
 
-    def _reverse(self, question: Question, address: str) -> Generator[Step, Any, Reply | None]:
-        owners: AddressOwners = yield Read(FindAddress(address=address))
-        zone = self.rules.domains[0].labels
-        named = [(each, "node") for each in owners.nodes]
-        named += [(each, "service") for each in owners.services]
-        for name, kind in named:
-            target = name_below(zone, name, kind, self.rules.datacenter)
-            if target is not None:
-                return Reply([AnswerRecord(ptr_record(question.name.labels, target))])
-        return None
-
     # Instances
 
-    def _instances(self, request: _Request, found: list[InstanceHealth], ttl: int) -> Steps:
-        """Answer with healthy instances, in their order."""
-        wan, rdtype = self._is_wan(request.lookup), request.question.rdtype
+    def _instances(self, found: list[InstanceHealth], port: str = "") -> Steps[Reply]:
+        """Answer with healthy instances, in their order. `port` is the name of a port."""
         if self.rules.filtering and found:
-            datacenter = request.lookup.datacenter or self.rules.datacenter
-            port = request.lookup.port
-            places = [place_of(each, wan=wan, port_name=port) for each in found]
-            found = yield Choose(request.question, datacenter, found, places)
+            places = [records.place_of(each, wan=self.is_wan, port_name=port) for each in found]
+            found = yield Choose(self.question, self.datacenter, found, places)
         if not found:
-            return request.nxdomain
-        if rdtype == RdataType.SRV:
-            answers = yield from self._srv(request, found, ttl)
-        elif rdtype in _INSTANCE_TYPES:
-            answers = yield from self._addresses(request, found, ttl)
-        else:
-            answers = []
-        if not answers:
-            return Reply(authority=[request.soa])
-        return Reply(answers, are_instances=True)
+            return self._no_such_name()
+        answers = []
+        if self.rdtype == RdataType.SRV:
+            answers = yield from self._srv(found, port)
+        elif self.rdtype in _NODE_TYPES:
+            answers = yield from self._addresses(found)
+        return Reply(answers, are_instances=True) if answers else Reply(authority=[self.soa])
 
-    def _addresses(
-        self, request: _Request, found: list[InstanceHealth], ttl: int
-    ) -> Generator[Step, Any, list[AnswerRecord]]:
+    def _addresses(self, found: list[InstanceHealth]) -> Steps[list[AnswerRecord]]:
         """Return a record per distinct address.
 
         If no instance has a suitable address, return the first host name as the only alias: a CNAME
         excludes other records of that name (RFC 1034, 3.6.2).
         """
-        owner, rdtype = request.owner, request.question.rdtype
-        wan = self._is_wan(request.lookup)
-        places = [place_of(each, wan=wan) for each in found]
-        limit = request.question.records_max + 1
-        if self.rules.a_record_limit:
-            limit = min(limit, self.rules.a_record_limit)
-        addresses = (address_record(owner, ttl, each.address) for each in places)
-        fitting = (each for each in addresses if each is not None and matches_type(each, rdtype))
-        records = distinct(fitting, limit)
-        names = (each.address for each in places if ip_of(each.address) is None and each.address)
-        if not records and (name := next(names, None)) is not None:
-            records = yield from self._records_at(request, ttl, name)
-        return [AnswerRecord(each) for each in records]
+        wan = self.is_wan
+        hosts = [records.place_of(each, wan=wan).address for each in found]
+        limit = self.question.records_max + 1
+        addresses = (records.address_record(self.owner, self.ttl, host) for host in hosts)
+        fitting = (each for each in addresses if each and records.matches_type(each, self.rdtype))
+        answers = records.distinct(fitting, min(limit, self.rules.a_record_limit or limit))
+        names = (host for host in hosts if host and records.ip_of(host) is None)
+        if not answers and (name := next(names, None)):
+            answers = yield from self._records_at(name)
+        return [AnswerRecord(each) for each in answers]
 
-    def _srv(
-        self, request: _Request, found: list[InstanceHealth], ttl: int
-    ) -> Generator[Step, Any, list[AnswerRecord]]:
+    def _srv(self, found: list[InstanceHealth], port: str) -> Steps[list[AnswerRecord]]:
         answers: dict[Record, AnswerRecord] = {}
-        wan, port = self._is_wan(request.lookup), request.lookup.port
         for each in found:
-            place = place_of(each, wan=wan, port_name=port)
-            target = self._srv_target(request, each.node, place)
+            place = records.place_of(each, wan=self.is_wan, port_name=port)
+            node_name = self._name_of(each.node)
+            target = self._srv_target(node_name, place)
             if target is None:
                 continue
-            record = srv_record(request.owner, ttl, weight_of(each), place.port, target)
+            weight = records.weight_of(each)
+            record = records.srv_record(self.owner, self.ttl, weight, place.port, target)
             if record in answers:
                 continue
-            about: list[Record] = []
-            if (address := address_record(target, ttl, place.address)) is not None:
-                about.append(address)
-            else:
-                about += yield from self._resolve_target(request, target, RdataType.A)
-            if self.rules.meta_txt:
-                about += self._metadata(request, ttl, each.node)
+            address = records.address_record(target, self.ttl, place.address)
+            about = [address] if address else (yield from self._resolve_target(target, RdataType.A))
+            if self.rules.meta_txt and node_name:
+                about = about + records.meta_records(node_name, self.ttl, each.node.meta)
             answers[record] = AnswerRecord(record, tuple(about))
-            if len(answers) > request.question.records_max:
+            if len(answers) > self.question.records_max:
                 break
         return list(answers.values())
 
-    def _metadata(self, request: _Request, ttl: int, node: Node) -> list[Record]:
-        """Return the node's metadata as TXT records under the node's name."""
-        datacenter = request.lookup.datacenter or self.rules.datacenter
-        owner = name_below(request.zone, node.node, "node", datacenter)
-        return [] if owner is None else meta_records(owner, ttl, node.meta)
+    def _name_of(self, node: Node) -> NameLabels | None:
+        """Return the DNS name of a node, or None if DNS cannot express it."""
+        return records.name_below(self.zone.labels, node.node, "node", self.datacenter)
 
-    def _srv_target(
-        self, request: _Request, node: Node, place: InstanceAddress
-    ) -> NameLabels | None:
+    def _srv_target(self, node: NameLabels | None, place: InstanceAddress) -> NameLabels | None:
         """Return the target name of an SRV record, or None if DNS cannot express it."""
-        if ip_of(place.address) is None:
+        if records.ip_of(place.address) is None:
             return _host_labels(place.address)
-        datacenter = request.lookup.datacenter or self.rules.datacenter
-        hexadecimal = address_name(request.zone, place.address, datacenter)
-        if place.own:
-            return hexadecimal
-        # Use the address if the node's name is not a valid DNS name.
-        return name_below(request.zone, node.node, "node", datacenter) or hexadecimal
+        if node and not place.own:
+            return node
+        return records.address_name(self.zone.labels, place.address, self.datacenter)
 
-    def _records_at(
-        self, request: _Request, ttl: int, address: str
-    ) -> Generator[Step, Any, list[Record]]:
+    def _records_at(self, address: str) -> Steps[list[Record]]:
         """Return the records of the requested name for an address, which may be a host name."""
-        owner, rdtype = request.owner, request.question.rdtype
-        record = address_record(owner, ttl, address)
-        if record is not None:
-            return [record] if matches_type(record, rdtype) else []
+        if record := records.address_record(self.owner, self.ttl, address):
+            return [record] if records.matches_type(record, self.rdtype) else []
         target = _host_labels(address)
         if target is None:
             return []
-        alias = cname_record(owner, ttl, target)
-        if rdtype == RdataType.CNAME:
+        alias = records.name_record(self.owner, self.ttl, RdataType.CNAME, target)
+        if self.rdtype == RdataType.CNAME:
             return [alias]
-        wanted = rdtype if rdtype == RdataType.AAAA else RdataType.A
-        found = yield from self._resolve_target(request, target, wanted)
+        wanted = RdataType.AAAA if self.rdtype == RdataType.AAAA else RdataType.A
+        found = yield from self._resolve_target(target, wanted)
         return [alias, *found]
 
-    def _resolve_target(
-        self, request: _Request, target: NameLabels, rdtype: int
-    ) -> Generator[Step, Any, list[Record]]:
+    def _resolve_target(self, target: NameLabels, rdtype: int) -> Steps[list[Record]]:
         """Look up the target of an alias, in the catalog or with a recursor."""
         name = Name(target)
         zone = zone_of(name, self.rules.domains)
+        found: list[Record] = []
         if zone is None:
-            found: list[Record] = yield Recurse(name, rdtype)
-        elif request.depth >= ALIAS_DEPTH_MAX:
-            found = []
-        else:
-            question = replace(request.question, name=name, rdtype=rdtype)
-            reply = yield from self._resolve_ours(
-                question, zone, request.now_s, depth=request.depth + 1
-            )
+            found = yield Recurse(name, rdtype)
+        elif self.depth < ALIAS_DEPTH_MAX:
+            question = replace(self.question, name=name, rdtype=rdtype)
+            search = replace(self, question=question, zone=zone, depth=self.depth + 1)
+            reply = yield from search.reply()
             found = [each.record for each in reply.answers]
-        return found if request.question.has_edns else found[:ALIAS_RECORDS_MAX]
-
-    def _is_wan(self, lookup: Lookup) -> bool:
-        """Whether to return the address for clients in other datacenters."""
-        elsewhere = lookup.datacenter not in ("", self.rules.datacenter)
-        return elsewhere and self.rules.translate_wan
-
-
-@dataclass(frozen=True, slots=True)
-class _Request:
-    """A question about a name in one of our domains, and the parts of its reply."""
-
-    question: Question
-    lookup: Lookup
-    zone: NameLabels
-    soa: Record
-    nxdomain: Reply
-    now_s: int
-    depth: int  # number of aliases followed so far
-
-    @property
-    def owner(self) -> NameLabels:
-        return self.question.name.labels
+        return found if self.question.has_edns else found[:ALIAS_RECORDS_MAX]
 
 
 def _host_labels(text: str) -> NameLabels | None:
     """Return the labels of a host name registered as an address, or None if it is invalid."""
     try:
         return domain_name(text).labels if text else None
-    except ValueError:
-        return None
-
-
-def _query_ttl(text: str) -> int | None:
-    """Return the TTL of a prepared query in seconds, or None if it has no valid one."""
-    if not text:
-        return None
-    try:
-        return min(max(0, parse_duration(text) // SECOND), TTL_MAX)
     except ValueError:
         return None

@@ -41,14 +41,14 @@ class Rules:
     def from_config(cls, config: AgentConfig, *, filtering: bool = False) -> Rules:
         """Raise `ValueError` if a domain name is invalid."""
         given = config.dns_config
-        ttls = {name.lower(): _seconds(ttl) for name, ttl in given.service_ttl_ns.items()}
+        ttls = {name.lower(): ttl_seconds(ttl) for name, ttl in given.service_ttl_ns.items()}
         prefixes = {name[:-1]: ttl for name, ttl in ttls.items() if name.endswith("*")}
         names = [name for name in (config.domain, config.alt_domain) if name]
         return cls(
             node_name=config.node_name,
             datacenter=config.datacenter.lower(),
             domains=tuple(map(domain_name, names)),
-            node_ttl=_seconds(given.node_ttl_ns),
+            node_ttl=ttl_seconds(given.node_ttl_ns),
             exact_ttls={name: ttl for name, ttl in ttls.items() if not name.endswith("*")},
             prefix_ttls=tuple(sorted(prefixes.items(), key=lambda item: -len(item[0]))),
             soa=given.soa,
@@ -72,5 +72,5 @@ class Rules:
         return next((ttl for prefix, ttl in self.prefix_ttls if name.startswith(prefix)), 0)
 
 
-def _seconds(nanoseconds: int) -> int:
+def ttl_seconds(nanoseconds: int) -> int:
     return min(max(0, nanoseconds // SECOND), TTL_MAX)

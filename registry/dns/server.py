@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import ipaddress
 import logging
 import socket
 import struct
 import sys
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from registry.agent.facade import AgentFacade
-from registry.config.values import AgentConfig
+from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
 from registry.dns.answering import Answerer
 from registry.dns.messages import QUESTION_BYTES_MAX
-from registry.errors import ConfigError
 
 logger = logging.getLogger("registry.dns")
 
@@ -39,16 +36,6 @@ IDLE_S = 10.0
 BACKLOG = 128
 
 
-@dataclass(frozen=True, slots=True)
-class DnsAddress:
-    address: str
-    port: int = 0
-
-
-def configured_listeners(config: AgentConfig) -> list[DnsAddress]:
-    return [DnsAddress(address, config.ports.dns) for address in config.listen_addresses("dns")]
-
-
 class DnsServer:
     """Serves the DNS interface of one agent.
 
@@ -57,14 +44,15 @@ class DnsServer:
     listeners. Tests pass `listeners` to replace the configured ones.
     """
 
-    def __init__(self, agent: AgentFacade, *, listeners: list[DnsAddress] | None = None) -> None:
-        self.listeners = configured_listeners(agent.config) if listeners is None else listeners
+    def __init__(self, agent: AgentFacade, *, listeners: list[ListenAddress] | None = None) -> None:
+        configured = configured_listeners(agent.config, ["dns"])
+        self.listeners = configured if listeners is None else listeners
         self.answerer = Answerer(agent)
         self._waiting: deque[_Datagram] = deque()
         self._arrived = asyncio.Event()
         self._in_progress = 0
         self._connections = 0
-        self._datagrams: list[_Datagrams] = []
+        self._datagrams: list[socket.socket] = []
         self._accepting: list[socket.socket] = []
         #: The bound addresses, filled by `start`.
         self.addresses: list[tuple[str, int]] = []
@@ -86,12 +74,13 @@ class DnsServer:
             await self.stop()
             raise
 
-    def _listen(self, listener: DnsAddress) -> None:
+    def _listen(self, listener: ListenAddress) -> None:
         stream = open_socket(listener, socket.SOCK_STREAM)
         self._accepting.append(stream)
         host, port = stream.getsockname()[:2]
-        datagrams = open_socket(DnsAddress(listener.address, port), socket.SOCK_DGRAM)
-        self._datagrams.append(_Datagrams(datagrams, self._received))
+        datagrams = open_socket(ListenAddress(listener.address, port), socket.SOCK_DGRAM)
+        self._datagrams.append(datagrams)
+        asyncio.get_running_loop().add_reader(datagrams, self._read, datagrams)
         self.addresses.append((host, port))
         name = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         for network in ("tcp", "udp"):
@@ -118,6 +107,7 @@ class DnsServer:
         for stream in self._accepting:
             stream.close()
         for datagrams in self._datagrams:
+            asyncio.get_running_loop().remove_reader(datagrams)
             datagrams.close()
         self._datagrams.clear()
         self._accepting.clear()
@@ -125,19 +115,28 @@ class DnsServer:
 
     # UDP
 
-    def _received(self, datagram: _Datagram) -> None:
-        if len(self._waiting) + self._in_progress < QUESTIONS_MAX:
-            self._waiting.append(datagram)
-            self._arrived.set()
+    def _read(self, sock: socket.socket) -> None:
+        for _ in range(TURN_MAX):
+            try:
+                # Read one byte more than the limit, so that a longer question is rejected.
+                packet, ancillary, _, client = sock.recvmsg(
+                    QUESTION_BYTES_MAX + 1, _ANCILLARY_BYTES
+                )
+            except OSError:
+                return  # no more packets, or an ICMP error from an earlier client
+            if len(self._waiting) + self._in_progress < QUESTIONS_MAX:
+                self._waiting.append(_Datagram(packet, client, sock, ancillary))
+                self._arrived.set()
 
     async def _answer(self, datagram: _Datagram) -> None:
         try:
             client = _client_address(datagram.client)
             answer = await self.answerer.answer(datagram.packet, client, over_tcp=False)
             if answer is not None:
-                datagram.listener.send(answer, datagram)
+                ancillary = list(map(_reply_ancillary, datagram.ancillary))
+                datagram.listener.sendmsg([answer], ancillary, 0, datagram.client)
         except Exception as problem:
-            # For example, the client's network is unreachable. The error affects only this client.
+            # The client is unreachable, or the kernel's buffer is full. Only this answer is lost.
             logger.debug("answer was not sent: error=%s", problem)
         finally:
             self._in_progress -= 1
@@ -197,43 +196,11 @@ class DnsServer:
         return True
 
 
-class _Datagrams:
-    """One UDP listener: receives questions and sends answers.
-
-    An answer must come from the address that the question was sent to, otherwise the client ignores
-    it. A listener on all addresses therefore gets this address from the kernel as ancillary data,
-    and passes it back when it sends the answer (RFC 3542, 6.2; ip(7), IP_PKTINFO).
-    """
-
-    def __init__(self, sock: socket.socket, receive: Callable[[_Datagram], None]) -> None:
-        self._sock, self._receive = sock, receive
-        asyncio.get_running_loop().add_reader(sock, self._read)
-
-    def _read(self) -> None:
-        for _ in range(TURN_MAX):
-            try:
-                # Read one byte more than the limit, so that a longer question is rejected.
-                packet, ancillary, _, client = self._sock.recvmsg(
-                    QUESTION_BYTES_MAX + 1, _ANCILLARY_BYTES
-                )
-            except OSError:
-                return  # no more packets, or an ICMP error from an earlier client
-            self._receive(_Datagram(packet, client, self, ancillary))
-
-    def send(self, packet: bytes, asked: _Datagram) -> None:
-        """Send a packet. Raise `OSError`. If the kernel's buffer is full, the answer is lost."""
-        self._sock.sendmsg([packet], list(map(_reply_ancillary, asked.ancillary)), 0, asked.client)
-
-    def close(self) -> None:
-        asyncio.get_running_loop().remove_reader(self._sock)
-        self._sock.close()
-
-
 @dataclass(frozen=True, slots=True)
 class _Datagram:
     packet: bytes
     client: tuple[Any, ...]
-    listener: _Datagrams
+    listener: socket.socket
     ancillary: list[tuple[int, int, bytes]]  # from the kernel: the local address, for example
 
 
@@ -247,7 +214,11 @@ _PKTINFO = struct.Struct("=I4s4s")
 
 
 def _report_local_address(sock: socket.socket) -> None:
-    """Let the kernel report the local address that each packet was sent to."""
+    """Let the kernel report the local address that each packet was sent to.
+
+    The answer must come from this address, otherwise the client ignores it. So a listener on all
+    addresses passes it back as ancillary data (RFC 3542, 6.2; ip(7), IP_PKTINFO).
+    """
     if sys.platform != "linux":
         return
     if sock.family == socket.AF_INET6:
@@ -275,49 +246,12 @@ def _client_address(client: tuple[Any, ...]) -> tuple[str, int]:
     return (host.removeprefix("::ffff:") if "." in host else host), port
 
 
-def open_socket(listener: DnsAddress, kind: socket.SocketKind) -> socket.socket:
-    """Return a bound socket, which listens if it is for TCP.
-
-    Raise `ConfigError` that names the address and the remedy.
-    """
-    ip = ipaddress.ip_address(listener.address.strip("[]"))
-    family = socket.AF_INET6 if ip.version == 6 else socket.AF_INET
-    sock: socket.socket | None = None
-    try:
-        sock = socket.socket(family, kind)
-        _set_up(sock, kind, is_any=ip.is_unspecified)
-        sock.bind((str(ip), listener.port))
-        if kind == socket.SOCK_STREAM:
+def open_socket(listener: ListenAddress, kind: socket.SocketKind) -> socket.socket:
+    """Return a bound socket, which listens if it is for TCP. Raise `ConfigError`."""
+    is_tcp = kind == socket.SOCK_STREAM
+    with bound_socket(listener, kind, "ports.dns", " (TCP)" if is_tcp else " (UDP)") as sock:
+        if is_tcp:
             sock.listen(BACKLOG)
-    except OSError as problem:
-        if sock is not None:
-            sock.close()
-        network = "TCP" if kind == socket.SOCK_STREAM else "UDP"
-        where = f"{listener.address}:{listener.port} ({network})"
-        raise ConfigError(
-            f"cannot listen on {where}: {_reason(problem)}", field="ports.dns"
-        ) from problem
-    return sock
-
-
-def _set_up(sock: socket.socket, kind: socket.SocketKind, *, is_any: bool) -> None:
-    sock.setblocking(False)
-    if sock.family == socket.AF_INET6:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not is_any))
-    if kind == socket.SOCK_STREAM:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Connections inherit this option. Without it an answer could wait for a delayed ACK.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    elif is_any:
-        _report_local_address(sock)
-
-
-_REASONS = {
-    errno.EADDRINUSE: "the port is taken; stop the other program or choose another port",
-    errno.EADDRNOTAVAIL: "no interface of this host has that address",
-    errno.EACCES: "no permission for that port",
-}
-
-
-def _reason(problem: OSError) -> str:
-    return _REASONS.get(problem.errno or 0) or problem.strerror or str(problem)
+        elif sock.getsockname()[0] in ("0.0.0.0", "::"):
+            _report_local_address(sock)
+        return sock

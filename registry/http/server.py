@@ -21,16 +21,11 @@ import uvicorn
 from starlette.middleware.errors import ServerErrorMiddleware
 
 from registry.agent.facade import AgentFacade
+from registry.agent.process import listening
+from registry.agent.process.listening import BACKLOG, ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import build_routes
-from registry.http.listening import (
-    BACKLOG,
-    HttpAddress,
-    OpenSockets,
-    configured_listeners,
-    open_socket,
-)
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines
 
@@ -58,12 +53,13 @@ class HttpServer:
         agent: AgentFacade,
         *,
         sockets: OpenSockets | None = None,
-        listeners: list[HttpAddress] | None = None,
+        listeners: list[ListenAddress] | None = None,
         deadlines: Deadlines | None = None,
         request_pipeline: RequestPipeline | None = None,
     ) -> None:
         self.agent = agent
-        self.listeners = configured_listeners(agent.config) if listeners is None else listeners
+        configured = listening.configured_listeners(agent.config)
+        self.listeners = configured if listeners is None else listeners
         self._sockets: OpenSockets = {} if sockets is None else sockets
         self.deadlines = deadlines or Deadlines()
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
@@ -134,7 +130,7 @@ class HttpServer:
             raise
         self._sweep()
 
-    async def _listen(self, listener: HttpAddress) -> None:
+    async def _listen(self, listener: ListenAddress) -> None:
         config = self.agent.config
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)

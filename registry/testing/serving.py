@@ -7,10 +7,10 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 from registry.agent.facade import AgentFacade, Backend
+from registry.agent.process.listening import ListenAddress
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
-from registry.http.listening import HttpAddress
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import Deadlines
 from registry.http.server import HttpServer
@@ -108,7 +108,7 @@ async def serving(
     request_pipeline: RequestPipeline | None = None,
 ) -> AsyncIterator[HttpServer]:
     """Serve the API on 127.0.0.1 at `server.port` until the block ends."""
-    listeners = [HttpAddress("127.0.0.1", 0)]
+    listeners = [ListenAddress("127.0.0.1", 0)]
     server = HttpServer(
         facade,
         listeners=listeners,

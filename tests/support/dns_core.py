@@ -29,9 +29,9 @@ from registry.dns.resolver import (
     Read,
     Recurse,
     Reply,
-    Resolver,
     RunPreparedQuery,
     Step,
+    resolve,
 )
 from registry.dns.rules import Rules
 from registry.errors import NoPath
@@ -65,7 +65,7 @@ class DnsCore:
         rules = Rules.from_config(config, filtering=self.chosen is not None)
         wanted = dns.rdatatype.from_text(rdtype)
         question = Question(dns.name.from_text(name), wanted, **more)
-        steps = Resolver(rules, random.Random(self.seed)).resolve(question, NOW_S)
+        steps = resolve(question, rules, random.Random(self.seed), NOW_S)
         try:
             step = next(steps)
             while True:

@@ -6,7 +6,7 @@ agent cannot import them itself.
 A restart should disturb clients only for a moment, and most of the start is spent on importing
 modules. So the agent first reads its configuration, which needs few modules, and opens the HTTP
 sockets. From then on clients wait for an answer instead of being refused
-(`registry.http.listening`). Modules that the first answer does not need are imported later
+(`registry.agent.process.listening`). Modules that the first answer does not need are imported later
 (`DnsFace`). After a successful run, the process skips the clean-up of the interpreter.
 """
 
@@ -28,8 +28,8 @@ from registry.goflags import HelpWanted
 if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
     from registry.agent.node import FrontEnd
+    from registry.agent.process.listening import OpenSockets
     from registry.agent.process.startup import AgentStartup
-    from registry.http.listening import OpenSockets
 
 
 @command("agent [options]", http="", raw=True)
@@ -40,8 +40,8 @@ def agent(call: Invocation) -> int:
     # Imported modules are never garbage, and scanning them again and again takes time. `run_agent`
     # switches the collector on when all modules are imported.
     gc.disable()
+    from registry.agent.process.listening import early_sockets
     from registry.agent.process.startup import read_startup
-    from registry.http.listening import early_sockets
 
     try:
         startup = read_startup(call.arguments)

@@ -19,6 +19,7 @@ from registry.agent.gossip.joining import join_plans
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.http_clients import client_tls
 from registry.agent.local.anti_entropy import node_registration
+from registry.agent.process.listening import configured_listeners
 from registry.agent.server_or_client import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
@@ -31,7 +32,6 @@ from registry.config.unsupported import REFUSED as REFUSED_KEYS
 from registry.config.web_ui import serves_ui
 from registry.dns.rules import Rules
 from registry.errors import ConfigError
-from registry.http.server import configured_listeners
 from registry.membership.merge_rules import OpenRules
 
 TESTS = Path(__file__).parents[2]

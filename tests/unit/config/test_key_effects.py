@@ -16,12 +16,12 @@ from typing import Any, cast
 import pytest
 
 from registry.agent.process import logs, main
+from registry.agent.process.listening import ListenAddress, open_socket
 from registry.agent.server_or_client import ClientRole, ServerRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig, LimitsConfig, Performance, Telemetry, UnixSockets
 from registry.errors import NoLeader, Overloaded
 from registry.http.api import ApiRequest, Parameters
-from registry.http.listening import HttpAddress, open_socket
 from registry.http.targets import parse_options
 from registry.server.rpc.calls import FactsCall
 from registry.testing.serving import make_facade
@@ -127,7 +127,7 @@ async def test_a_client_agent_waits_for_a_server_for_the_hold_time() -> None:
 def test_the_owner_of_a_unix_socket(tmp_path: Path) -> None:
     path = tmp_path / "http.sock"
     open_socket(
-        HttpAddress(f"unix://{path}"), UnixSockets(user="1", group="2", mode="0600")
+        ListenAddress(f"unix://{path}"), UnixSockets(user="1", group="2", mode="0600")
     ).close()
     found = path.stat()
     assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (1, 2, 0o600)

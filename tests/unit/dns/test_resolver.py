@@ -7,9 +7,10 @@ from typing import Any
 import dns.name
 import pytest
 from dns.rcode import Rcode
+from dns.rdatatype import RdataType
 
 from registry.config.values import Soa
-from registry.dns.records import address_record, cname_record, soa_record
+from registry.dns.records import address_record, name_record, soa_record
 from registry.state.catalog.commands import Register
 from registry.state.prepared import CreateQuery
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort, Weights
@@ -309,7 +310,10 @@ def test_an_external_alias_is_resolved_by_recursors(core: DnsCore) -> None:
     host = dns.name.from_text("host.example.com").labels
     real = dns.name.from_text("real.example.com").labels
     found = [address_record(real, 30, f"192.0.2.{number}") for number in range(8)]
-    records = [cname_record(host, 60, real), *(each for each in found if each is not None)]
+    records = [
+        name_record(host, 60, RdataType.CNAME, real),
+        *(each for each in found if each is not None),
+    ]
     core.known = {"host.example.com.": records}
     answer = core.answer("far.service.consul")
     assert answer[:2] == [

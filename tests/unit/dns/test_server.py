@@ -23,10 +23,11 @@ import pytest
 from dns.rcode import Rcode
 
 from registry.agent.facade import AgentFacade
+from registry.agent.process.listening import ListenAddress
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig, DnsConfig, Ports
 from registry.dns import answering, server
-from registry.dns.server import DnsAddress, DnsServer, open_socket
+from registry.dns.server import DnsServer, open_socket
 from registry.errors import ConfigError, NoLeader
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion, hookimpl
 from registry.plugins import Plugins
@@ -51,7 +52,7 @@ async def backend_with(count: int = 3) -> InstantBackend:
 
 @asynccontextmanager
 async def serving(facade: AgentFacade, address: str = HOST) -> AsyncIterator[DnsServer]:
-    started = DnsServer(facade, listeners=[DnsAddress(address)])
+    started = DnsServer(facade, listeners=[ListenAddress(address)])
     await started.start()
     try:
         async with asyncio.TaskGroup() as group:
@@ -203,7 +204,7 @@ async def test_a_client_that_does_not_read_is_disconnected(
 
 async def test_a_port_in_use_is_reported() -> None:
     async with serving(make_facade(backend=await backend_with())) as running:
-        taken = DnsAddress(HOST, running.port)
+        taken = ListenAddress(HOST, running.port)
         for kind, name in ((socket.SOCK_STREAM, "TCP"), (socket.SOCK_DGRAM, "UDP")):
             with pytest.raises(ConfigError) as caught:
                 open_socket(taken, kind)
@@ -211,25 +212,25 @@ async def test_a_port_in_use_is_reported() -> None:
                 f"ports.dns: cannot listen on {HOST}:{running.port} ({name}): "
                 "the port is taken; stop the other program or choose another port"
             )
-        second = DnsServer(running.answerer.agent, listeners=[DnsAddress(HOST), taken])
+        second = DnsServer(running.answerer.agent, listeners=[ListenAddress(HOST), taken])
         with pytest.raises(ConfigError):
             await second.start()
-        open_socket(DnsAddress(*second.addresses[0]), socket.SOCK_DGRAM).close()  # free again
+        open_socket(ListenAddress(*second.addresses[0]), socket.SOCK_DGRAM).close()  # free again
 
 
 @pytest.mark.parametrize(
     ("ports", "addresses"),
-    [(Ports(), [DnsAddress("127.0.0.1", 8600)]), (Ports(dns=-1), []), (Ports(dns=0), [])],
+    [(Ports(), [ListenAddress("127.0.0.1", 8600)]), (Ports(dns=-1), []), (Ports(dns=0), [])],
     ids=["usual", "off", "zero"],
 )
-def test_configured_listeners(ports: Ports, addresses: list[DnsAddress]) -> None:
+def test_configured_listeners(ports: Ports, addresses: list[ListenAddress]) -> None:
     config = AgentConfig(ports=ports)
     assert DnsServer(make_facade(config=config)).listeners == addresses
 
 
 async def test_ipv6() -> None:
     try:
-        open_socket(DnsAddress("::1"), socket.SOCK_DGRAM).close()
+        open_socket(ListenAddress("::1"), socket.SOCK_DGRAM).close()
     except ConfigError:
         pytest.skip("no IPv6 here")
     async with serving(make_facade(backend=await backend_with()), "::1") as running:
@@ -246,7 +247,7 @@ async def test_an_answer_comes_from_the_address_of_the_question(
 ) -> None:
     caplog.set_level(logging.DEBUG, "registry.dns")
     try:
-        open_socket(DnsAddress(address), socket.SOCK_DGRAM).close()
+        open_socket(ListenAddress(address), socket.SOCK_DGRAM).close()
     except (ConfigError, OSError):
         pytest.skip("no IPv6 here")
     async with serving(make_facade(backend=await backend_with()), address) as running:

@@ -12,10 +12,10 @@ from typing import Any
 import httpx
 import pytest
 
+from registry.agent.process.listening import ListenAddress, configured_listeners, early_sockets
 from registry.config.values import Addresses, AgentConfig, LimitsConfig, Ports, UnixSockets
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.listening import HttpAddress, configured_listeners, early_sockets
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import HEADER_BYTES_MAX, PIPELINED_MAX, ConnectionLimit, Deadlines
 from registry.http.routing import Router
@@ -513,7 +513,7 @@ async def test_a_unix_socket_has_the_configured_mode(tmp_path: Path) -> None:
 async def test_an_existing_file_is_not_replaced_by_a_unix_socket(tmp_path: Path) -> None:
     path = tmp_path / "http.sock"
     path.write_text("mine")
-    server = HttpServer(make_facade(), listeners=[HttpAddress(f"unix://{path}")])
+    server = HttpServer(make_facade(), listeners=[ListenAddress(f"unix://{path}")])
     with pytest.raises(ConfigError, match=r"cannot listen on unix://"):
         await server.start()
     assert path.read_text() == "mine"
@@ -523,7 +523,8 @@ async def test_a_port_in_use_is_reported_and_nothing_stays_open() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         server = HttpServer(
-            make_facade(), listeners=[HttpAddress("127.0.0.1", 0), HttpAddress("127.0.0.1", port)]
+            make_facade(),
+            listeners=[ListenAddress("127.0.0.1", 0), ListenAddress("127.0.0.1", port)],
         )
         with pytest.raises(ConfigError) as caught:
             await server.start()
@@ -538,10 +539,10 @@ async def test_a_port_in_use_is_reported_and_nothing_stays_open() -> None:
 def test_every_configured_address_is_listened_on() -> None:
     config = AgentConfig(client_addr="127.0.0.1 ::1", ports=Ports(http=8500, https=8501))
     assert configured_listeners(config) == [
-        HttpAddress("127.0.0.1", 8500),
-        HttpAddress("::1", 8500),
-        HttpAddress("127.0.0.1", 8501, tls=True),
-        HttpAddress("::1", 8501, tls=True),
+        ListenAddress("127.0.0.1", 8500),
+        ListenAddress("::1", 8500),
+        ListenAddress("127.0.0.1", 8501, tls=True),
+        ListenAddress("::1", 8501, tls=True),
     ]
 
 
@@ -560,7 +561,7 @@ async def test_https(certificate: Path) -> None:
     key = certificate.with_name("key.pem")
     config = AgentConfig(cert_file=str(certificate), key_file=str(key))
     server = HttpServer(
-        make_facade(config=config), listeners=[HttpAddress("127.0.0.1", 0, tls=True)]
+        make_facade(config=config), listeners=[ListenAddress("127.0.0.1", 0, tls=True)]
     )
     await server.start()
     try:
@@ -596,7 +597,7 @@ async def test_https_for_a_client_that_connects_before_the_server_starts(certifi
 
 async def test_https_without_a_certificate_rejects_only_handshakes() -> None:
     """Test servers of client libraries are configured like this and use the plain port."""
-    listeners = [HttpAddress("127.0.0.1", 0), HttpAddress("127.0.0.1", 0, tls=True)]
+    listeners = [ListenAddress("127.0.0.1", 0), ListenAddress("127.0.0.1", 0, tls=True)]
     server = HttpServer(make_facade(), listeners=listeners)
     await server.start()
     try:
@@ -611,7 +612,7 @@ async def test_https_without_a_certificate_rejects_only_handshakes() -> None:
 
 async def test_https_without_a_key_is_rejected(certificate: Path) -> None:
     facade = make_facade(config=AgentConfig(cert_file=str(certificate)))
-    server = HttpServer(facade, listeners=[HttpAddress("127.0.0.1", 0, tls=True)])
+    server = HttpServer(facade, listeners=[ListenAddress("127.0.0.1", 0, tls=True)])
     with pytest.raises(ConfigError, match=r"ports.https: HTTPS needs both cert_file and key_file"):
         await server.start()
 

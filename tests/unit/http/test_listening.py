@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from registry.agent.process.listening import early_sockets
 from registry.config.values import Addresses, AgentConfig, Ports
-from registry.http.listening import early_sockets
 from registry.http.server import HttpServer
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade
@@ -38,7 +38,7 @@ LOADED_AT_THE_PORT = """
 import sys
 import registry.cli.commands.agent
 from registry.agent.process.startup import read_startup
-from registry.http.listening import early_sockets
+from registry.agent.process.listening import early_sockets
 read_startup(["-dev"])
 print(*sys.modules)
 """

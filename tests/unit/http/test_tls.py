@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from registry.agent.process.listening import ListenAddress
 from registry.config.mistakes import KeyProblem
 from registry.config.tls import server_context
 from registry.config.values import AgentConfig, LimitsConfig
-from registry.http.listening import HttpAddress
 from registry.http.server import HttpServer
 from registry.testing.serving import make_facade
 
@@ -63,7 +63,7 @@ def test_all_files_of_a_directory_are_trusted(files: dict[str, str], tmp_path: P
 async def test_a_silent_client_is_disconnected(files: dict[str, str]) -> None:
     limits = LimitsConfig(https_handshake_timeout_ns=50_000_000)
     facade = make_facade(config=AgentConfig(**files, limits=limits))
-    server = HttpServer(facade, listeners=[HttpAddress("127.0.0.1", 0, tls=True)])
+    server = HttpServer(facade, listeners=[ListenAddress("127.0.0.1", 0, tls=True)])
     await server.start()
     try:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)

@@ -1,4 +1,4 @@
-"""Opens the listening sockets of the HTTP server, before the agent loads the server.
+"""Opens the listening sockets of HTTP and DNS; those of HTTP before the agent loads its server.
 
 Loading modules and opening the store take most of an agent's start. Meanwhile the kernel accepts
 connections on the open sockets and queues them. So during a restart, clients wait for a moment
@@ -11,9 +11,8 @@ import errno
 import ipaddress
 import os
 import socket
-import stat
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias
@@ -25,9 +24,15 @@ from registry.errors import ConfigError
 #: Most connections that the kernel queues until the server accepts them.
 BACKLOG = 4096
 
+_REASONS = {
+    errno.EADDRINUSE: "the port is taken; stop the other program or choose another port",
+    errno.EADDRNOTAVAIL: "no interface of this host has that address",
+    errno.EACCES: "no permission for that port",
+}
+
 
 @dataclass(frozen=True, slots=True)
-class HttpAddress:
+class ListenAddress:
     """A listener: an IP address and port, or `unix://PATH`."""
 
     address: str
@@ -35,18 +40,18 @@ class HttpAddress:
     tls: bool = False
 
 
-def configured_listeners(config: AgentConfig) -> list[HttpAddress]:
+def configured_listeners(
+    config: AgentConfig, kinds: Iterable[str] = ("http", "https")
+) -> list[ListenAddress]:
     return [
-        *(HttpAddress(address, config.ports.http) for address in config.listen_addresses("http")),
-        *(
-            HttpAddress(address, config.ports.https, tls=True)
-            for address in config.listen_addresses("https")
-        ),
+        ListenAddress(address, getattr(config.ports, kind), tls=kind == "https")
+        for kind in kinds
+        for address in config.listen_addresses(kind)
     ]
 
 
 #: Listening sockets that no server uses yet.
-OpenSockets: TypeAlias = dict[HttpAddress, socket.socket]
+OpenSockets: TypeAlias = dict[ListenAddress, socket.socket]
 
 
 @contextmanager
@@ -77,41 +82,45 @@ def _close(sockets: OpenSockets) -> None:
         sock.close()
 
 
-def open_socket(listener: HttpAddress, unix: UnixSockets) -> socket.socket:
-    """Return a bound socket. Raise `ConfigError` that names the address and the remedy."""
+def open_socket(listener: ListenAddress, unix: UnixSockets) -> socket.socket:
+    """Return a bound socket for HTTP. Raise `ConfigError`."""
     if listener.address.startswith("unix://"):
         return _open_unix(Path(listener.address.removeprefix("unix://")), unix)
     key = "ports.https" if listener.tls else "ports.http"
+    with bound_socket(listener, socket.SOCK_STREAM, key) as sock:
+        return sock
+
+
+@contextmanager
+def bound_socket(
+    listener: ListenAddress, kind: socket.SocketKind, key: str, note: str = ""
+) -> Iterator[socket.socket]:
+    """Bind a TCP or UDP socket, which the block may set up further. It stays open on success.
+
+    Raise `ConfigError` for `key` that names the address, followed by `note`, and the remedy.
+    """
     try:
         ip = ipaddress.ip_address(listener.address.strip("[]"))
     except ValueError:
         raise ConfigError(f'"{listener.address}" is no IP address', field="client_addr") from None
     family = socket.AF_INET6 if ip.version == 6 else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Connections inherit this option. Without it, a response in two parts could wait for a
-        # delayed ACK.
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not ip.is_unspecified))
-        sock.bind((str(ip), listener.port))
-        sock.setblocking(False)
+        with ExitStack() as on_failure:
+            sock = on_failure.enter_context(socket.socket(family, kind))
+            if kind == socket.SOCK_STREAM:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                # Connections inherit this option. Without it, a reply could wait for a delayed ACK.
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if family == socket.AF_INET6:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not ip.is_unspecified))
+            sock.bind((str(ip), listener.port))
+            sock.setblocking(False)
+            yield sock
+            on_failure.pop_all()
     except OSError as problem:
-        sock.close()
-        where = f"{listener.address}:{listener.port}"
-        raise ConfigError(f"cannot listen on {where}: {_reason(problem)}", field=key) from problem
-    return sock
-
-
-def _reason(problem: OSError) -> str:
-    if problem.errno == errno.EADDRINUSE:
-        return "the port is taken; stop the other program or choose another port"
-    if problem.errno == errno.EADDRNOTAVAIL:
-        return "no interface of this host has that address"
-    if problem.errno == errno.EACCES:
-        return "no permission for that port"
-    return problem.strerror or str(problem)
+        where = f"{listener.address}:{listener.port}{note}"
+        reason = _REASONS.get(problem.errno or 0) or problem.strerror or problem
+        raise ConfigError(f"cannot listen on {where}: {reason}", field=key) from problem
 
 
 def _open_unix(path: Path, unix: UnixSockets) -> socket.socket:
@@ -136,10 +145,7 @@ def _open_unix(path: Path, unix: UnixSockets) -> socket.socket:
 
 def _remove_stale(path: Path) -> None:
     """Remove the socket of a process that has ended. Leave any other file alone."""
-    try:
-        if not stat.S_ISSOCK(path.lstat().st_mode):
-            return
-    except FileNotFoundError:
+    if path.is_symlink() or not path.is_socket():
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:
