@@ -13,10 +13,10 @@ import logging
 import re
 import time
 from collections.abc import AsyncIterator, Mapping
-from dataclasses import dataclass
 from html import escape
 from typing import Any
 
+import msgspec
 from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
@@ -56,8 +56,7 @@ BODY_BYTES_MAX = 8 << 20
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 
 
-@dataclass(slots=True)
-class IncomingRequest:
+class IncomingRequest(msgspec.Struct, frozen=True):
     """A request as the server reads it from the connection."""
 
     method: str

@@ -25,7 +25,9 @@ from http.client import responses
 from typing import Any
 
 import httptools
+import msgspec
 import uvicorn
+from starlette.responses import PlainTextResponse
 from starlette.types import Message, Scope
 
 logger = logging.getLogger("registry.http")
@@ -53,8 +55,7 @@ _HEAD_TOO_LARGE = "431 Request Header Fields Too Large"
 _ASGI = {"version": "3.0", "spec_version": "2.3"}
 
 _STATUS_LINES = {
-    status: f"HTTP/1.1 {status} {responses.get(status, '')}\r\n".encode()
-    for status in range(100, 600)
+    status: f"HTTP/1.1 {status} {responses.get(status, '')}".encode() for status in range(100, 600)
 }
 
 
@@ -96,14 +97,13 @@ class ConnectionLimit:
             del self.counts[address]
 
 
-@dataclass(slots=True, eq=False)
-class _Exchange:
+class _Exchange(msgspec.Struct):
     """One request and its response."""
 
     scope: Scope
     keep_alive: bool
     expects_continue: bool
-    unread: list[bytes] = field(default_factory=list)  # parts of the request's body
+    unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
     head: bytes | None = None  # of the response: None until it starts, b"" once it is written
@@ -113,20 +113,20 @@ class _Exchange:
 
     def start_response(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
         """Make the head, which leaves in one packet with the first part of the body."""
-        parts = [_STATUS_LINES[status]]
-        for name, value in headers:
-            parts += (name, b": ", value, b"\r\n")
+        lines = [_STATUS_LINES[status], *map(b": ".join, headers)]
+        for name, value in reversed(headers):
             if name.lower() == b"content-length":
                 self.unsent_bytes = int(value)
+                break
         if not self.keep_alive:
-            parts.append(b"Connection: close\r\n")
+            lines.append(b"Connection: close")
         if status == 304 or self.scope["method"] == "HEAD":
             self.unsent_bytes = 0
         # HTTP/1.0 has no chunks: a stream ends with the connection.
         if self.unsent_bytes is None and self.scope["http_version"] != "1.0":
             self.is_chunked = True
-            parts.append(b"Transfer-Encoding: chunked\r\n")
-        self.head = b"".join(parts) + b"\r\n"
+            lines.append(b"Transfer-Encoding: chunked")
+        self.head = b"\r\n".join(lines) + b"\r\n\r\n"
 
     def encode_part(self, part: bytes, is_last: bool) -> bytes:
         """Return what to write for a part of the response's body."""
@@ -346,11 +346,15 @@ class ApiProtocol(asyncio.Protocol):
             self.deadline_s = self._loop.time() + self._deadlines.idle_s
 
     async def _answer(self, exchange: _Exchange) -> None:
+        receive = partial(self._receive, exchange)
         try:
-            await self._app(exchange.scope, partial(self._receive, exchange), self._send)
+            await self._app(exchange.scope, receive, self._send)
         except Exception:
             logger.exception("Request failed: path=%s", exchange.scope["path"])
             exchange.keep_alive = False
+            if exchange.head is None:
+                failure = PlainTextResponse("Internal Server Error", 500)
+                await failure(exchange.scope, receive, self._send)
         finally:
             if self._queue:  # otherwise the request was abandoned
                 self._finish(self._queue.popleft())
@@ -371,11 +375,14 @@ class ApiProtocol(asyncio.Protocol):
             self.transport.close()
 
     async def _receive(self, exchange: _Exchange) -> Message:
-        """Return the next part of a body. A plugin's thread may still ask after the response."""
+        """Return the next part of a body. A plugin's thread may still ask after the response.
+
+        After the last part it returns empty ones: a disconnect cancels the application instead.
+        """
         while self._queue and not exchange.is_answered and not self.transport.is_closing():
             if exchange.expects_continue and exchange.head is None:
                 exchange.expects_continue = False
-                self.transport.write(_STATUS_LINES[100] + b"\r\n")
+                self.transport.write(_STATUS_LINES[100] + b"\r\n\r\n")
             more = exchange is self._receiving
             if exchange.unread or not more:
                 body = self._take_body(exchange)
@@ -437,7 +444,7 @@ class ApiProtocol(asyncio.Protocol):
         if self._farewell is not None:
             return
         response = (
-            f"Content-Type: text/plain; charset=utf-8\r\n{headers}"
+            f"\r\nContent-Type: text/plain; charset=utf-8\r\n{headers}"
             f"Content-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}"
         )
         self._farewell = _STATUS_LINES[status] + response.encode()

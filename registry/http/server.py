@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any
 
 import uvicorn
-from starlette.middleware.errors import ServerErrorMiddleware
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process import listening
@@ -209,7 +208,7 @@ class HttpServer:
 
 def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
     config = uvicorn.Config(
-        ServerErrorMiddleware(pipeline),
+        pipeline,
         http=protocol,
         ws="none",
         lifespan="off",
