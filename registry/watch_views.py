@@ -113,6 +113,8 @@ def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
     given = entry["Service"]
     service = {name: given[name] for name in _SERVICE_ORDER if name in given} | given
     service.pop("Ports", None)
+    for name in ("Proxy", "Connect"):  # these come last
+        service[name] = service.pop(name, {})
     return {**entry, "Service": service, "Checks": view("checks", entry["Checks"])}
 
 
