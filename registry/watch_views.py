@@ -37,6 +37,7 @@ WATCH_TYPES: Final = {
     "connect_leaf": WatchType("", "service"),
     "agent_service": WatchType("/v1/agent/service/", "service_id"),
 }
+PARAMETERS: Final = {name for _, one, more in WATCH_TYPES.values() for name in (one, *more) if name}
 
 #: The fields of a check definition in the Go client, with their values if a check has none.
 NO_DEFINITION: Final = {

@@ -39,6 +39,7 @@ from registry.hooks import CheckField, CheckType
 from registry.state.mesh.settings import SETTINGS
 from registry.values.api_names import spelled
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.watch_views import WATCH_TYPES
 
 #: Members that files also accept without underscores, and those that HTTP also accepts with them.
 _JOINED_IN_FILES = ("deregister_critical_service_after", "service_id")
@@ -187,24 +188,9 @@ def _mesh(name: str) -> ValueKind:
 
 # Watches
 
-#: The members of each type of watch, besides `datacenter`, `token` and the handler.
-_WATCHES = {
-    "key": ("stale", "key"),
-    "keyprefix": ("stale", "prefix"),
-    "services": ("stale",),
-    "nodes": ("stale",),
-    "service": ("stale", "service", "tag", "passingonly"),
-    "checks": ("stale", "service", "state"),
-    "event": ("name",),
-    "connect_roots": (),
-    "connect_leaf": ("service",),
-    "agent_service": ("service_id",),
-}
-#: Members that name what is watched. Only a watch of checks may leave them out.
-_SUBJECTS = ("key", "prefix", "service", "service_id")
 #: The fields of a watch by their name in files; those of `http_handler_config` begin with `http_`.
-_WATCH_FIELDS = {each.name.removesuffix("_ns"): each for each in fields(WatchDefinition)}
-_WATCH_FIELDS |= {"tag": _WATCH_FIELDS["tags"], "passingonly": _WATCH_FIELDS["passing_only"]}
+WATCH_FIELDS = {each.name.removesuffix("_ns"): each for each in fields(WatchDefinition)}
+WATCH_FIELDS |= {"tag": WATCH_FIELDS["tags"], "passingonly": WATCH_FIELDS["passing_only"]}
 _BUILT_IN_HANDLERS = ("args", "handler", "http_handler_config")
 
 
@@ -218,20 +204,20 @@ def read_watch(mapping: Any, where: str = "watch", handlers: Iterable[str] = ())
     kind = read_value("string", f"{where}.type", given.pop("type", ""))
     if not kind:
         raise KeyProblem(where, f"{where}: a watch needs a type")
-    if kind not in _WATCHES:
-        known = ", ".join(_WATCHES)
+    if kind not in WATCH_TYPES:
+        known = ", ".join(WATCH_TYPES)
         raise KeyProblem(where, f"{where}: unknown watch type {kind!r}; known: {known}")
     values = _watch_handler(where, given, handlers)
     if isinstance(given.get("tag"), str):
         given["tag"] = [given["tag"]]
-    for name in ("datacenter", "token", *_WATCHES[kind]):
+    _, required, optional = WATCH_TYPES[kind]
+    for name in filter(None, ("datacenter", "token", required, *optional)):
         values |= _watch_field(name, f"{where}.{name}", given.pop(name, None))
     if given:
         names = " ".join(sorted(given))
         raise KeyProblem(f"{where}.{min(given)}", f"{where}: Invalid parameters: [{names}]")
-    for name in _WATCHES[kind]:
-        if name in _SUBJECTS and kind != "checks" and not values.get(name):
-            raise KeyProblem(where, f"{where}: a watch of type {kind} needs a {name}")
+    if required and not values.get(required):
+        raise KeyProblem(where, f"{where}: a watch of type {kind} needs a {required}")
     if values.get("service") and values.get("state"):
         raise KeyProblem(where, f"{where}: a watch of checks takes a service or a state, not both")
     return WatchDefinition(type=kind, **values)
@@ -239,7 +225,7 @@ def read_watch(mapping: Any, where: str = "watch", handlers: Iterable[str] = ())
 
 def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
     """Return the field that the member `name` sets, with its value; nothing for null."""
-    field = _WATCH_FIELDS.get(name)
+    field = WATCH_FIELDS.get(name)
     if field is None:
         raise KeyProblem(path, f"invalid config key {path}")
     return {} if value is None else {field.name: read_value(kind_of(field), path, value)}

@@ -100,13 +100,3 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     #: For handlers of plugins: the name of the handler and its settings.
     plugin_handler: str = ""
     plugin_settings: dict[str, object] = msgspec.field(default_factory=dict)
-
-
-#: The parameters of `registry.watch_views.WATCH_TYPES`: their field above, and the kind of value.
-WATCH_PARAMETERS = {
-    **{name: (name, "string") for name in ("key", "prefix", "service", "state", "name")},
-    "service_id": ("service_id", "string"),
-    "stale": ("stale", "bool"),
-    "tag": ("tags", "tags"),
-    "passingonly": ("passing_only", "bool"),
-}

@@ -10,12 +10,13 @@ from typing import Any
 from registry.agent.http_clients import HttpClients, reason_of, send
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
-from registry.config.definitions import WATCH_PARAMETERS, WatchDefinition
+from registry.config.definition_reader import WATCH_FIELDS
+from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.values.durations import SECOND, format_duration
-from registry.watch_views import WATCH_TYPES, watch_error
+from registry.watch_views import PARAMETERS, WATCH_TYPES, watch_error
 
 logger = logging.getLogger("registry.agent")
 
@@ -97,7 +98,7 @@ def make_handler(definition: WatchDefinition, datacenter: str, plugins: Plugins)
 
     Raises `ConfigError` if an agent in `datacenter` cannot run the watch or its handler.
     """
-    values = {name: getattr(definition, field) for name, (field, _) in WATCH_PARAMETERS.items()}
+    values = {name: getattr(definition, WATCH_FIELDS[name].name) for name in PARAMETERS}
     if error := watch_error(definition.type, {name: each for name, each in values.items() if each}):
         raise ConfigError(error, field="watches")
     if not WATCH_TYPES[definition.type].path:
