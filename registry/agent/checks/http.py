@@ -89,15 +89,15 @@ def scheme_of(url: str) -> str:
     return scheme.lower() if colon and _SCHEME.fullmatch(scheme) else ""
 
 
-def url_error(url: str) -> str:
-    """Return why `url` is invalid, or "". Checks only the part up to the host."""
+def url_error(url: str) -> str | None:
+    """Return why `url` is invalid, or None. Checks only the part up to the host."""
     if any(ord(char) < ord(" ") or char == "\x7f" for char in url):
         return "net/url: invalid control character in URL"
     if url.startswith(":"):
         return "missing protocol scheme"
     if not scheme_of(url) and ":" in url.partition("/")[0]:
         return "first path segment in URL cannot contain colon"
-    return ""
+    return None
 
 
 def state_of(status_code: int) -> str:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias
 
-from registry.agent.process.start_problems import socket_owner
+from registry.agent.process.host import socket_owner
 from registry.config.values import AgentConfig, UnixSockets
 from registry.errors import ConfigError
 

@@ -22,7 +22,7 @@ from registry.agent.local.preparing import (
     service_checks,
 )
 from registry.agent.local.records import FROM_FILE
-from registry.agent.process.start_problems import start_problems
+from registry.agent.process.host import host_errors
 from registry.agent.watches.handlers import make_handler
 from registry.config.files import read_paths
 from registry.config.flags import AgentFlags, parse_agent_flags
@@ -105,16 +105,16 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     loaded = load_flags(flags, plugins)
     plugins.narrow(loaded.config.plugins)
     plugins.configure(loaded.plugin_settings)
-    mistakes = start_problems(loaded.config)
+    mistakes = host_errors(loaded.config)
     with mistakes.collect():
         plugins.storage_engine(loaded.config.engine_name)
-    for problem in _problems(loaded, plugins):
+    for problem in _definition_errors(loaded, plugins):
         mistakes.add(problem)
     mistakes.raise_any()
     return loaded
 
 
-def _problems(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:
+def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:
     """Yield errors in checks and watches that need the plugins or other definitions to detect."""
     config = loaded.config
     services = {complete_service(service).id for service in loaded.services}

@@ -24,7 +24,7 @@ from registry.config.values import AgentConfig, UnixSockets
 SOCKET_PATH_MAX = 107
 
 
-def start_problems(config: AgentConfig) -> Mistakes:
+def host_errors(config: AgentConfig) -> Mistakes:
     """Return every reason why an agent with this configuration cannot start on this host."""
     mistakes = Mistakes()
     for problems in (_addresses, _unix_sockets, _files, _ui):
@@ -95,14 +95,14 @@ def _unix_sockets(config: AgentConfig) -> Iterator[KeyProblem]:
             yield problem
 
 
-def _socket_error(path: Path) -> str:
+def _socket_error(path: Path) -> str | None:
     if len(os.fsencode(path)) > SOCKET_PATH_MAX:
         return f"the path is longer than {SOCKET_PATH_MAX} bytes"
     if not os.path.isdir(path.parent):
         return f"there is no directory {path.parent}"
     if os.path.lexists(path) and not stat.S_ISSOCK(path.lstat().st_mode):
         return "a file that is not a socket exists there"
-    return ""
+    return None
 
 
 def _files(config: AgentConfig) -> Iterator[KeyProblem]:
@@ -111,7 +111,7 @@ def _files(config: AgentConfig) -> Iterator[KeyProblem]:
         yield KeyProblem("data_dir", reason)
     log, pid = config.log_file and str(log_path(config.log_file)), config.pid_file
     for key, path in (("log_file", log), ("pid_file", pid)):
-        reason = _path_error(path) if path else ""
+        reason = _path_error(path) if path else None
         if path and os.path.isdir(path):
             reason = "it is a directory"
         elif path and key == "pid_file" and not os.path.isdir(Path(path).parent):
@@ -125,12 +125,12 @@ def _ui(config: AgentConfig) -> Iterator[KeyProblem]:
         yield KeyProblem("ui_dir", f"ui_dir: there is no directory {config.ui_dir}")
 
 
-def _path_error(path: str) -> str:
-    """Return why this file or directory can never be created, or ""."""
+def _path_error(path: str) -> str | None:
+    """Return why this file or directory can never be created, or None."""
     try:
         os.stat(path)
     except (FileNotFoundError, PermissionError):
-        return ""
+        return None
     except (OSError, ValueError) as problem:
         return getattr(problem, "strerror", None) or str(problem)
-    return ""
+    return None
