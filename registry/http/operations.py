@@ -42,11 +42,6 @@ TEXT: Final[Schema] = {"type": "string"}
 PRESENT: Final[Schema] = one_of("")
 BOOLEAN: Final[Schema] = one_of("true", "false", "1", "0")
 UINT64: Final[Schema] = {"type": "integer", "minimum": 0, "maximum": (1 << 64) - 1}
-DURATION: Final[Schema] = {
-    "type": "string",
-    "pattern": r"^([0-9]{1,4}(\.[0-9]{1,3})?(ns|us|ms|s|m|h))+$",
-    "examples": ["10s"],
-}
 BYTES: Final[Schema] = {"type": "string", "format": "binary"}
 
 #: Shape of a response without a body.

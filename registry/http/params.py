@@ -12,17 +12,8 @@ import msgspec
 from registry.goflags import BOOLEANS
 from registry.http.errors import NO_LEADER
 from registry.http.filter import TOO_LARGE
-from registry.http.operations import (
-    BOOLEAN,
-    DURATION,
-    UINT64,
-    Parameter,
-    Parsed,
-    QueryFlag,
-    Refusal,
-    one_of,
-)
-from registry.values.durations import parse_duration
+from registry.http.operations import BOOLEAN, UINT64, Parameter, Parsed, QueryFlag, Refusal, one_of
+from registry.values.durations import DURATION, parse_duration
 
 #: Longest `?reason=`. It is stored with the write in the Raft log.
 REASON_CHARACTERS_MAX = 1024

@@ -27,6 +27,13 @@ UNITS = {
 #: The largest duration: a signed 64-bit number of nanoseconds, about 292 years.
 DURATION_NS_MAX = (1 << 63) - 1
 
+#: The JSON schema of a duration.
+DURATION = {
+    "type": "string",
+    "pattern": r"^([0-9]{1,4}(\.[0-9]{1,3})?(ns|us|ms|s|m|h))+$",
+    "examples": ["10s"],
+}
+
 _PART = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 
 

@@ -18,12 +18,12 @@ import msgspec
 
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, read_json
-from registry.http.operations import DURATION, Refusal
+from registry.http.operations import Refusal
 from registry.state.base import Command
 from registry.values.absent_features import absence_reason, is_absent
 from registry.values.api_names import spelled
 from registry.values.bounds import Unsigned
-from registry.values.durations import parse_duration
+from registry.values.durations import DURATION, parse_duration
 
 
 class BodyError(ValueError):

@@ -8,7 +8,8 @@ from typing import Any, Final
 from registry.config.check_types import builtin_types
 from registry.config.decoding import ListKind, MapKind, ObjectKind, ValueKind
 from registry.config.definition_reader import check_kind, service_kind
-from registry.http.operations import DURATION, TEXT
+from registry.http.operations import TEXT
+from registry.values.durations import DURATION
 
 #: The schema of each plain kind.
 _KINDS: Final[Mapping[str, Any]] = {

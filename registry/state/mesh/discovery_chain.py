@@ -14,12 +14,12 @@ no other use here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
 
+from registry.state.mesh.settings import EntryFields
 from registry.values.quote import quote
 
-EntryFields = Mapping[str, Any]
 #: Returns the settings of an entry by kind and name, or None if it does not exist.
 FindEntry = Callable[[str, str], EntryFields | None]
 
@@ -104,11 +104,24 @@ def protocol_of(lookup: FindEntry, service: str) -> str:
     return (protocol or "tcp").lower()
 
 
+def validate_listeners(lookup: FindEntry, gateway: EntryFields) -> None:
+    """Raises `ChainError` if a service of an ingress gateway lacks the protocol of its listener."""
+    for listener in object_list_field(gateway, "Listeners"):
+        wanted = text_field(listener, "Protocol")
+        for service in object_list_field(listener, "Services"):
+            name = text_field(service, "Name")
+            if name != "*" and (spoken := protocol_of(lookup, name)) != wanted:
+                raise ChainError(
+                    f"service {quote(name)} has protocol {quote(spoken)}, "
+                    f"which does not match defined listener protocol {quote(wanted)}"
+                )
+
+
 def validate_chain(lookup: FindEntry, service: str) -> None:
     """Raises `ChainError` if the discovery chain of a service is invalid."""
     if not service:
         raise ChainError("serviceName is required")
-    _ChainValidator(lookup, service).check()
+    _ChainValidator(lookup, service).validate()
 
 
 class _ChainValidator:
@@ -124,7 +137,7 @@ class _ChainValidator:
         #: recursion, because a chain can be as long as the number of services.
         self._splitters: list[tuple[str, str]] = []
 
-    def check(self) -> None:
+    def validate(self) -> None:
         start = self._route()
         while self._splitters:
             self._follow_splits(*self._splitters.pop())
@@ -213,7 +226,7 @@ class _ChainValidator:
         defaults = self._lookup("service-defaults", target.service) or {}
         if not text_field(defaults, "ExternalSNI"):
             return
-        for field, what in _NOT_OF_EXTERNAL:
+        for field, what in _NOT_OF_EXTERNAL.items():
             if resolver.get(field):
                 raise ChainError(
                     f"service {quote(target.service)} has an external SNI set; "
@@ -238,11 +251,7 @@ class _ChainValidator:
 
 
 #: Resolver fields that an external service cannot have, and their names in error texts.
-_NOT_OF_EXTERNAL: Final = (
-    ("Redirect", "redirects"),
-    ("Subsets", "subsets"),
-    ("Failover", "failover"),
-)
+_NOT_OF_EXTERNAL: Final = {"Redirect": "redirects", "Subsets": "subsets", "Failover": "failover"}
 
 
 def _target(service: str, to: EntryFields) -> _Target:

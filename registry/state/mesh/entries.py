@@ -8,24 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cache
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.records import fold, service_topic
+from registry.state.mesh.bodies import read_settings, schema_of, shown_settings
 from registry.state.mesh.discovery_chain import (
     ChainError,
-    EntryFields,
-    FindEntry,
     destination_services,
     object_list_field,
-    protocol_of,
-    text_field,
     validate_chain,
+    validate_listeners,
 )
 from registry.state.mesh.entry_rules import config_entry_error
+from registry.state.mesh.settings import SETTINGS, EntryFields, folded
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -33,6 +32,39 @@ from registry.values.bounds import Unsigned
 from registry.values.quote import quote
 
 _INDEX = "config-entries"
+
+#: The kinds of configuration entries.
+ENTRY_KINDS: Final = tuple(name for name in SETTINGS if name.islower())
+
+#: Errors of entries that contradict each other.
+CONFLICTS = (
+    "serviceName is required",
+    "discovery chain … uses …",
+    "detected circular …",
+    "service … …",
+    "cannot create a … config entry with name …, a … config entry with that name already exists",
+)
+
+#: First words of validation errors.
+VALIDATION_ERRORS = (
+    "Name is required",
+    "Route[…] …",
+    "no splits configured",
+    "split destination occurs more than once: …",
+    "the sum of all split weights must be 100, not …",
+    "Subset … is invalid: …",
+    "DefaultSubset … is not a valid subset",
+    "Redirect…",
+    "Bad Failover[…]…",
+    "Bad ConnectTimeout '…', must be >= 0",
+    "port … declared on two listeners",
+    "protocol must be …",
+    "No service declared for listener with port …",
+    "… (listener on port …)",
+    "Host … …",
+    "Service … …",
+    *CONFLICTS,
+)
 
 
 class ConfigEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -73,30 +105,53 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
             return False
         if self.must_fit and (error := _consistency_error(tx, self.kind, self.name, self.settings)):
             return Refused(error)
-        entry = ConfigEntry(
-            kind=self.kind,
-            name=self.name,
-            settings=self.settings,
-            create_index=tx.index if existing is None else existing.create_index,
-            modify_index=tx.index,
-        )
-        ENTRIES.put(tx, entry, self.kind, fold(self.name))
+        entry = ConfigEntry(kind=self.kind, name=self.name, settings=self.settings)
+        ENTRIES.put(tx, tx.with_indexes(entry, existing), self.kind, fold(self.name))
         _mark_changed(tx, self.kind, self.name)
         return True
 
 
-def new_entry(
-    kind: str, name: str, settings: dict[str, Any], cas_index: int | None
-) -> SetConfigEntry | Refused:
+def read_entry(body: Any) -> ConfigEntry:
+    """Read an entry from a decoded request body. Raises `ValueError`."""
+    if not isinstance(body, dict):
+        raise ValueError("json: cannot unmarshal body into an entry")
+    if "Kind" not in body and "kind" not in body:
+        raise ValueError("Payload does not contain a kind/Kind key at the top level")
+    kind = body.get("Kind", body.get("kind"))
+    if not isinstance(kind, str):
+        raise ValueError("Kind value in payload is not a string")
+    if kind not in ENTRY_KINDS:
+        raise ValueError(f"invalid config entry kind: {kind}")
+    ignored = ("createindex", "modifyindex")
+    found = read_settings(kind, {key: body[key] for key in body if folded(key) not in ignored}, "")
+    del found["Kind"]
+    return ConfigEntry(kind=kind, name=found.pop("Name", ""), settings=found)
+
+
+def entry_schema(kind: str) -> dict[str, Any]:
+    """The JSON schema of a request body with an entry of this kind."""
+    schema = schema_of(kind)
+    schema["properties"]["Kind"] = {"const": kind}
+    return {**schema, "required": ["Kind"]}
+
+
+def entry_view(entry: ConfigEntry) -> dict[str, Any]:
+    return {
+        "Kind": entry.kind,
+        "Name": entry.name,
+        **shown_settings(entry.kind, entry.settings),
+        "CreateIndex": entry.create_index,
+        "ModifyIndex": entry.modify_index,
+    }
+
+
+def new_entry(entry: ConfigEntry, cas_index: int | None) -> SetConfigEntry | Refused:
     """The command that writes an entry, or `Refused` if the entry breaks a rule of its kind."""
-    if error := config_entry_error(kind, name, settings):
+    if error := config_entry_error(entry.kind, entry.name, entry.settings):
         return Refused(error)
+    name = stored_name(entry.kind, entry.name)
     return SetConfigEntry(
-        kind=kind,
-        name=stored_name(kind, name),
-        settings=settings,
-        cas_index=cas_index,
-        must_fit=True,
+        kind=entry.kind, name=name, settings=entry.settings, cas_index=cas_index, must_fit=True
     )
 
 
@@ -145,39 +200,19 @@ def _consistency_error(reader: Reader, kind: str, name: str, settings: EntryFiel
         found = ENTRIES.get(reader, wanted_kind, fold(wanted_name))
         return None if found is None else found.settings
 
+    if (other := _OTHER_GATEWAY.get(kind)) and lookup(other, name) is not None:
+        return (
+            f"cannot create a {quote(kind)} config entry with name {quote(name)}, "
+            f"a {quote(other)} config entry with that name already exists"
+        )
     try:
-        if kind in _OTHER_GATEWAY:
-            _validate_gateway_name(lookup, kind, name)
         if kind == "ingress-gateway":
-            _validate_listener_protocols(lookup, settings or {})
+            validate_listeners(lookup, settings or {})
         for service in _affected_services(reader, kind, name):
             validate_chain(lookup, service)
     except ChainError as problem:
         return str(problem)
     return ""
-
-
-def _validate_gateway_name(lookup: FindEntry, kind: str, name: str) -> None:
-    other = _OTHER_GATEWAY[kind]
-    if lookup(other, name) is not None:
-        raise ChainError(
-            f"cannot create a {quote(kind)} config entry with name {quote(name)}, "
-            f"a {quote(other)} config entry with that name already exists"
-        )
-
-
-def _validate_listener_protocols(lookup: FindEntry, settings: EntryFields) -> None:
-    for listener in object_list_field(settings, "Listeners"):
-        wanted = text_field(listener, "Protocol")
-        for name in (
-            text_field(service, "Name") for service in object_list_field(listener, "Services")
-        ):
-            spoken = protocol_of(lookup, name)
-            if name != "*" and spoken != wanted:
-                raise ChainError(
-                    f"service {quote(name)} has protocol {quote(spoken)}, "
-                    f"which does not match defined listener protocol {quote(wanted)}"
-                )
 
 
 def _affected_services(reader: Reader, kind: str, name: str) -> list[str]:

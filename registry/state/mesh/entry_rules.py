@@ -6,9 +6,8 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from registry.state.mesh.settings import EntryFields
 from registry.values.quote import quote
-
-EntryFields = Mapping[str, Any]
 
 _ANY: Final = "*"
 _SUBSET: Final = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")

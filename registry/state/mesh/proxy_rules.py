@@ -6,18 +6,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 
+from registry.state.mesh.settings import EntryFields
+from registry.values.catalog import PORT_MAX
 from registry.values.quote import listed, quote
 
 PROXY_KIND: Final = "connect-proxy"
 GATEWAY_KINDS: Final = ("mesh-gateway", "terminating-gateway", "ingress-gateway")
 
-_PREPARED_QUERY: Final = "prepared_query"
-_UPSTREAM_KINDS: Final = ("", "service", _PREPARED_QUERY)
+_UPSTREAM_KINDS: Final = ("", "service", "prepared_query")
 _EXPOSED_PROTOCOLS: Final = ("http", "http2")
-_PORT_MAX: Final = 65535
 _LOOPBACK: Final = "127.0.0.1"
 
 #: Settings for one destination service. A gateway cannot have them.
@@ -29,41 +29,32 @@ _OF_ONE_SERVICE: Final = (
     "Upstreams",
 )
 
-EntryFields = Mapping[str, Any]
-
 
 def mesh_error(kind: str, port: int, proxy: EntryFields | None, connect: EntryFields | None) -> str:
     """All errors of a proxy or gateway as one text, formatted as in the API, or "".
 
     Other kinds of services have no rules here.
     """
+    errors: list[str] = []
     if kind == PROXY_KIND:
-        errors = _proxy_errors(port, proxy or {}, connect or {})
+        errors += _proxy_errors(port, proxy or {}, connect or {})
     elif kind in GATEWAY_KINDS:
-        errors = _gateway_errors(kind, port, proxy or {}, connect or {})
-    else:
-        return ""
+        errors += _gateway_errors(kind, port, proxy or {}, connect or {})
     return listed(errors) if errors else ""
 
 
-def _proxy_errors(port: int, proxy: EntryFields, connect: EntryFields) -> list[str]:
+def _proxy_errors(port: int, proxy: EntryFields, connect: EntryFields) -> Iterable[str]:
     name = str(proxy.get("DestinationServiceName", ""))
-    who = "Proxy.DestinationServiceName must"
-    rules = (
-        (not name.strip(), f"{who} be non-empty for Connect proxy services"),
-        (name == "*", f"{who} not be a wildcard for Connect proxy services"),
-        (port == 0, "Port must be set for a Connect proxy"),
-        (
-            bool(connect.get("Native")),
-            "A Proxy cannot also be Connect Native, only typical services",
-        ),
-    )
-    expose = proxy.get("Expose") or {}
-    return [
-        *(text for wrong, text in rules if wrong),
-        *_upstream_errors(proxy.get("Upstreams") or ()),
-        *_exposed_path_errors(expose.get("Paths") or ()),
-    ]
+    if not name.strip():
+        yield "Proxy.DestinationServiceName must be non-empty for Connect proxy services"
+    if name == "*":
+        yield "Proxy.DestinationServiceName must not be a wildcard for Connect proxy services"
+    if port == 0:
+        yield "Port must be set for a Connect proxy"
+    if connect.get("Native"):
+        yield "A Proxy cannot also be Connect Native, only typical services"
+    yield from _upstream_errors(proxy.get("Upstreams") or ())
+    yield from _exposed_path_errors((proxy.get("Expose") or {}).get("Paths") or ())
 
 
 def _upstream_errors(upstreams: Iterable[EntryFields]) -> Iterable[str]:
@@ -80,10 +71,7 @@ def _upstream_errors(upstreams: Iterable[EntryFields]) -> Iterable[str]:
         host = f"[{host}]" if ":" in host else host
         address = f"{host}:{upstream['LocalBindPort']}"
         if key in keys:
-            words = ("type", "name", "namespace", "datacenter")
-            shown = ", ".join(
-                f"{word}={quote(part)}" for word, part in zip(words, key, strict=True)
-            )
+            shown = "type={}, name={}, namespace={}, datacenter={}".format(*map(quote, key))
             yield f"upstreams cannot contain duplicates of [{shown}]"
         elif address in addresses:
             yield (
@@ -114,7 +102,7 @@ def _exposed_path_errors(paths: Iterable[EntryFields]) -> Iterable[str]:
             (not path, "expose.paths: empty path exposed"),
             (seen["path", path] > 1, "expose.paths: duplicate paths exposed"),
             (seen["port", port] > 1, "expose.paths: duplicate listener ports exposed"),
-            (not 0 < port <= _PORT_MAX, f"expose.paths: invalid listener port: {port}"),
+            (not 0 < port <= PORT_MAX, f"expose.paths: invalid listener port: {port}"),
         )
         yield from (text for wrong, text in rules if wrong)
         protocol = str(each.get("Protocol", "")).lower()
@@ -123,16 +111,12 @@ def _exposed_path_errors(paths: Iterable[EntryFields]) -> Iterable[str]:
             yield f"protocol '{protocol}' not supported for path: {path}, must be in: [{known}]"
 
 
-def _gateway_errors(kind: str, port: int, proxy: EntryFields, connect: EntryFields) -> list[str]:
-    rules = (
-        (port == 0 and kind != "ingress-gateway", f"Port must be non-zero for a {kind}"),
-        (
-            connect.get("SidecarService") is not None,
-            f"A {kind} cannot have a sidecar service defined",
-        ),
-    )
-    invalid = (name for name in _OF_ONE_SERVICE if proxy.get(name))
-    return [
-        *(text for wrong, text in rules if wrong),
-        *(f"The Proxy.{name} configuration is invalid for a {kind}" for name in invalid),
-    ]
+def _gateway_errors(
+    kind: str, port: int, proxy: EntryFields, connect: EntryFields
+) -> Iterable[str]:
+    if port == 0 and kind != "ingress-gateway":
+        yield f"Port must be non-zero for a {kind}"
+    if connect.get("SidecarService") is not None:
+        yield f"A {kind} cannot have a sidecar service defined"
+    for name in filter(proxy.get, _OF_ONE_SERVICE):
+        yield f"The Proxy.{name} configuration is invalid for a {kind}"

@@ -9,9 +9,12 @@ set.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
+
+#: The settings of an entry or proxy, or of an object in them, in the spelling of the API.
+EntryFields = Mapping[str, Any]
 
 _TABLE: Final = """
 MeshGateway Mode
@@ -81,8 +84,6 @@ SETTINGS: Final[Mapping[str, tuple[Setting, ...]]] = {
         line.split() for line in _TABLE.replace("\n  ", " ").splitlines() if line
     )
 }
-#: The kinds of configuration entries.
-ENTRY_KINDS: Final = tuple(name for name in SETTINGS if name.islower())
 
 
 def folded(name: str) -> str:

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from registry.state.base import Refused
-from registry.state.mesh.discovery_chain import ChainError, EntryFields, validate_chain
+from registry.state.mesh.discovery_chain import ChainError, validate_chain
 from registry.state.mesh.entries import DeleteConfigEntry, SetConfigEntry
+from registry.state.mesh.settings import EntryFields
 from support.state import Replica
 
 Entries = dict[str, EntryFields]

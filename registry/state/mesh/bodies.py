@@ -1,0 +1,236 @@
+"""Reads the settings of configuration entries from request bodies, and shows them.
+
+Clients may have converted a body from another format, so it is read leniently. Field names are
+case-insensitive, with or without underscores. Numbers and texts are converted into each other, a
+single value becomes a list, and a list of one item becomes that item. But unknown fields are
+rejected.
+
+The result has the format in which entries are shown: fields in a fixed order, empty fields omitted
+unless they are always shown, and durations as texts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from math import isfinite
+from typing import Any, Final
+
+from registry.goflags import BOOLEANS
+from registry.state.mesh.settings import SETTINGS, Setting, folded
+from registry.values.absent_features import is_absent
+from registry.values.durations import DURATION, format_duration, parse_duration
+from registry.values.quote import quote
+
+_I64_MAX: Final = (1 << 63) - 1
+_U32_MAX: Final = (1 << 32) - 1
+
+
+def _mismatch(value: Any, path: str, wanted: str) -> ValueError:
+    kinds = {bool: "bool", int: "number", float: "number", str: "string", list: "list"}
+    return ValueError(f"'{path}' expected type '{wanted}', got {kinds.get(type(value), 'object')}")
+
+
+def _is_number(value: Any) -> bool:
+    """Whether the value is a finite number below 2**128."""
+    if isinstance(value, float):
+        return isfinite(value)
+    return isinstance(value, int) and abs(value) < 1 << 128
+
+
+def _single(value: Any, empty: Any = None) -> Any:
+    """Return the item of a list with one item, and `empty` for null."""
+    if isinstance(value, list) and len(value) == 1:
+        value = value[0]
+    return empty if value is None else value
+
+
+def text(value: Any, path: str) -> str:
+    value = _single(value, "")
+    if isinstance(value, str):
+        return value
+    if isinstance(value, bool):
+        return str(int(value))
+    if _is_number(value):
+        return str(int(value)) if value == int(value) else repr(value)
+    raise _mismatch(value, path, "string")
+
+
+def flag(value: Any, path: str) -> bool:
+    value = _single(value, False)
+    if isinstance(value, bool | int | float):
+        return value != 0
+    if not isinstance(value, str):
+        raise _mismatch(value, path, "bool")
+    if value and value not in BOOLEANS:
+        raise ValueError(f"cannot parse '{path}' as bool: invalid syntax")
+    return BOOLEANS.get(value, False)
+
+
+def _weak_number(value: Any, path: str) -> int | float:
+    value = _single(value, 0)
+    try:
+        number = float(value) if isinstance(value, str) else value
+    except ValueError:
+        raise ValueError(f"cannot parse '{path}' as a number: invalid syntax") from None
+    if not _is_number(number):
+        raise _mismatch(value, path, "number")
+    return number
+
+
+def integer(value: Any, path: str, least: int = -_I64_MAX, most: int = _I64_MAX) -> int:
+    number = int(_weak_number(value, path))
+    if not least <= number <= most:
+        raise ValueError(f"'{path}': the number {number} is out of range")
+    return number
+
+
+def share(value: Any, path: str) -> int | float:
+    """Read a percentage, rounded to two decimals."""
+    number = _weak_number(value, path)
+    if abs(number) > _U32_MAX:
+        raise ValueError(f"'{path}': the number {number} is out of range")
+    nearest = round(number, 2)
+    return int(nearest) if nearest == int(nearest) else nearest
+
+
+def duration(value: Any, path: str) -> str:
+    """Return the duration as text, or "" if it is 0. Numbers are nanoseconds."""
+    value = _single(value)
+    length_ns = parse_duration(value) if isinstance(value, str) else integer(value, path)
+    return format_duration(length_ns) if length_ns else ""
+
+
+def _object(value: Any, path: str) -> dict[str, Any]:
+    value = _single(value, {})
+    if not isinstance(value, dict):
+        raise _mismatch(value, path, "map")
+    return value
+
+
+def anything(value: Any, path: str) -> Any:
+    """Accept any value.
+
+    A list with one item becomes that item, here and in nested maps. Raise `ValueError` for numbers
+    over 64 bits.
+    """
+    if isinstance(value, list) and len(value) == 1:
+        value = _without_lists_of_one(value[0])
+    _validate_numbers(value, path)
+    return value
+
+
+def _without_lists_of_one(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _without_lists_of_one(_single(item)) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_without_lists_of_one(item) for item in value]
+    return value
+
+
+def _validate_numbers(value: Any, path: str) -> None:
+    """Raise `ValueError` if the value contains a number over 64 bits: it could not be stored."""
+    if isinstance(value, dict):
+        for name, item in value.items():
+            _validate_numbers(item, f"{path}.{name}")
+    elif isinstance(value, list):
+        for item in value:
+            _validate_numbers(item, path)
+    elif isinstance(value, int) and not -(1 << 63) <= value < 1 << 64:
+        raise ValueError(f"{path}: the number {value} has more than 64 bits")
+    elif isinstance(value, float) and not isfinite(value):
+        raise ValueError(f"{path}: the number is too large")
+
+
+_LEAVES: Final[Mapping[str, Callable[[Any, str], Any]]] = {
+    "text": text,
+    "lower": lambda value, path: text(value, path).lower(),
+    "upper": lambda value, path: text(value, path).upper(),
+    "protocol": lambda value, path: text(value, path).lower() or "tcp",
+    "bool": flag,
+    "int": integer,
+    "uint": lambda value, path: integer(value, path, 0, _U32_MAX),
+    "share": share,
+    "duration": duration,
+    "any": anything,
+}
+#: The schemas of the leaves that are not texts.
+_SCHEMAS: Final[Mapping[str, dict[str, Any]]] = {
+    "bool": {"type": "boolean"},
+    "int": {"type": "integer", "minimum": -_I64_MAX, "maximum": _I64_MAX},
+    "uint": {"type": "integer", "minimum": 0, "maximum": _U32_MAX},
+    "share": {"type": "number"},
+    "duration": {"oneOf": [DURATION, {"type": "integer"}]},
+    "any": {},
+}
+
+
+def schema_of(kind: str) -> dict[str, Any]:
+    """Return the JSON schema of a kind of setting or entry."""
+    if kind in _LEAVES:
+        return _SCHEMAS.get(kind, {"type": "string"})
+    members = {
+        each.name: each.as_type(
+            schema_of,
+            lambda item: {"type": "array", "items": item},
+            lambda item: {"type": "object", "additionalProperties": item},
+        )
+        for each in SETTINGS[kind]
+    }
+    return {"type": "object", "properties": members, "additionalProperties": False}
+
+
+def _read_one(kind: str, value: Any, path: str) -> Any:
+    if kind in _LEAVES:
+        return _LEAVES[kind](value, path)
+    return read_settings(kind, _object(value, path), f"{path}.")
+
+
+def _read_field(field: Setting, value: Any, path: str) -> Any:
+    if field.many == "[":
+        items = value if isinstance(value, list) else [value] if value != {} else []
+        return [_read_one(field.kind, item, f"{path}[{at}]") for at, item in enumerate(items)]
+    if field.many:
+        found = {} if value == [] else _object(value, path)
+        return {key: _read_one(field.kind, item, f"{path}[{key}]") for key, item in found.items()}
+    return _read_one(field.kind, value, path)
+
+
+def read_settings(kind: str, given: Mapping[str, Any], path: str) -> dict[str, Any]:
+    """Read the fields of an object. Raise `ValueError` if it has an unknown field."""
+    left = {folded(name): (name, value) for name, value in given.items()}
+    found: dict[str, Any] = {}
+    for field in SETTINGS[kind]:
+        name, value = left.pop(folded(field.name), (field.name, None))
+        if value is not None:
+            value = _read_field(field, value, f"{path}{name}")
+            is_object = field.kind in SETTINGS and not field.many
+            if value or is_object or field.is_always_shown:
+                found[field.name] = value
+        elif field.is_always_shown:
+            found[field.name] = _unset(field)
+    for name, value in left.values():
+        if not is_absent(name, value):
+            raise ValueError(f"invalid config key {quote(path + name)}")
+    return found
+
+
+def _unset(field: Setting) -> Any:
+    """Return the value that is shown for a field which is not set."""
+    return None if field.many else _read_one(field.kind, None, "")
+
+
+def shown_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a stored entry in order.
+
+    Entries stored by earlier versions lack some fields that are always shown, and have durations in
+    nanoseconds.
+    """
+    shown: dict[str, Any] = {}
+    for field in SETTINGS[kind]:
+        if field.name in settings:
+            value = settings[field.name]
+            is_ns = field.kind == "duration" and isinstance(value, int)
+            shown[field.name] = format_duration(value) if is_ns else value
+        elif field.is_always_shown:
+            shown[field.name] = _unset(field)
+    return shown
