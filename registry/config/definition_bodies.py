@@ -47,7 +47,7 @@ def check_body(check: CheckDefinition, check_types: Iterable[CheckType] = ()) ->
         value = getattr(check, field)
         if value == getattr(_DEFAULTS, field) or field.startswith("plugin_"):
             continue
-        name = "CheckID" if field == "id" else spelled(field.removesuffix("_ns"))
+        name = "CheckID" if field == "id" else spelled(field)
         body[name] = f"{value}ns" if field.endswith("_ns") else value
     key, settings = check.plugin_type, check.plugin_settings
     declares = not key or any(kind.key == key and kind.fields for kind in check_types)

@@ -27,7 +27,7 @@ from registry.config.flags import parse_agent_flags
 from registry.config.loading import load_flags
 from registry.dns import DnsServer
 from registry.http.server import HttpServer
-from registry.http.shapes.change_data import show_record
+from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection

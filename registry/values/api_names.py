@@ -19,4 +19,5 @@ _ACRONYMS = {
 
 def spelled(name: str) -> str:
     """Return the API's spelling of a field name: "ServiceID" for "service_id"."""
-    return "".join(_ACRONYMS.get(word, word.capitalize()) for word in name.split("_"))
+    words = name.removesuffix("_ns").split("_")  # the API names no units
+    return "".join(_ACRONYMS.get(word, word.capitalize()) for word in words)

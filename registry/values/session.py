@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.values.bounds import Unsigned
+
 RELEASE, DELETE = "release", "delete"
 
 
@@ -27,8 +29,8 @@ class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     node_checks: tuple[str, ...] | None = None
     service_checks: tuple[ServiceCheck, ...] | None = None
     checks: tuple[str, ...] | None = None  # the older name of node_checks
-    create_index: int = 0
-    modify_index: int = 0
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
 
     def check_ids(self) -> list[str]:
         """The ids of all checks on which the session depends, in the order of their validation."""

@@ -65,7 +65,7 @@ def _run(startup: AgentStartup, sockets: OpenSockets) -> int:
     from registry.agent.node import FrontEnds
     from registry.agent.process.main import run_agent
     from registry.http.server import HttpServer
-    from registry.http.shapes.change_data import show_record
+    from registry.http.shapes.catalog_views import show_record
     from registry.http.shapes.watch_data import render_watch
 
     makers = (partial(HttpServer, sockets=sockets), DnsFace)

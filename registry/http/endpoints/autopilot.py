@@ -32,10 +32,7 @@ _CAS = uint_parameter(
 _BAD_BODY = Refusal(400, "Bad request: Error parsing autopilot config: …")
 
 #: The API's name of a setting -> its field. The API shows a field in nanoseconds as a duration.
-_SETTINGS = {
-    spelled(field.name.removesuffix("_ns")): field
-    for field in msgspec.structs.fields(AutopilotSettings)
-}
+_SETTINGS = {spelled(field.name): field for field in msgspec.structs.fields(AutopilotSettings)}
 _INDEXES = ("CreateIndex", "ModifyIndex")
 
 AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are computed

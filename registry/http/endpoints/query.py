@@ -68,7 +68,7 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
-from registry.http.shapes.views import View
+from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.base import ReadResult, Refused
 from registry.state.catalog.health import InstanceHealth
@@ -85,7 +85,7 @@ from registry.state.prepared import (
     query_error,
 )
 from registry.values.durations import MILLISECOND
-from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery
+from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery, Template
 
 routes = Routes()
 
@@ -137,43 +137,30 @@ _UNRUNNABLE = rejections(
 )
 
 
+@derived_from(Template)
 class TemplateView(View, frozen=True):
-    type: str
-    regexp: str
-    remove_empty_tags: bool
+    pass
 
 
+@derived_from(Failover)
 class FailoverView(View, frozen=True):
-    nearest_n: int
-    datacenters: tuple[str, ...] | None
+    pass
 
 
+@derived_from(ServiceQuery)
 class ServiceQueryView(View, frozen=True):
-    service: str
     failover: FailoverView
-    only_passing: bool
-    ignore_check_ids: tuple[str, ...] | None
-    near: str
-    tags: tuple[str, ...] | None
-    node_meta: dict[str, str] | None
-    service_meta: dict[str, str] | None
-    connect: bool
 
 
 class DnsView(View, frozen=True):
     ttl: str
 
 
+@derived_from(PreparedQuery, dns_ttl="DNS")
 class QueryView(View, frozen=True):
-    id: str
-    name: str
-    session: str
-    token: str
     template: TemplateView
     service: ServiceQueryView
-    dns: DnsView = msgspec.field(name="DNS")
-    create_index: int
-    modify_index: int
+    dns_ttl: DnsView
 
 
 class FoundView(View, frozen=True):
@@ -205,17 +192,9 @@ class ExplanationView(View, frozen=True):
 
 
 def query_view(query: PreparedQuery) -> QueryView:
-    return QueryView(
-        query.id,
-        query.name,
-        query.session,
-        query.token,
-        msgspec.convert(query.template, TemplateView, from_attributes=True),
-        msgspec.convert(query.service, ServiceQueryView, from_attributes=True),
-        DnsView(query.dns_ttl),
-        query.create_index,
-        query.modify_index,
-    )
+    service = ServiceQueryView.of(query.service, failover=FailoverView.of(query.service.failover))
+    template = TemplateView.of(query.template)
+    return QueryView.of(query, template=template, service=service, dns_ttl=DnsView(query.dns_ttl))
 
 
 def _found_view(found: InstanceHealth) -> FoundView:

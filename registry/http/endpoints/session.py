@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final, TypedDict, cast
 
 import msgspec
@@ -23,16 +24,13 @@ from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask
 from registry.http.shapes.body_readers import (
     anything,
-    fields,
+    fields_of,
     many,
     object_schema,
     read_fields,
     struct,
-    text,
-    texts,
-    unsigned,
 )
-from registry.http.shapes.views import View
+from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.base import Query, Refused
 from registry.state.sessions import (
@@ -70,65 +68,32 @@ _UNHEALTHY: Final = rejections(
 _INVALID_SESSION: Final = (_NO_NODE, _BAD_BEHAVIOR, _BAD_TTL, _TTL_RANGE, *_UNHEALTHY)
 
 
+@derived_from(ServiceCheck)
 class ServiceCheckObject(View, frozen=True):
-    id: str
-    namespace: str
+    pass
 
 
+@derived_from(Session, "ttl_ns")
 class SessionObject(View, frozen=True):
-    id: str
-    name: str
-    node: str
-    lock_delay: int
-    behavior: str
-    ttl: str
-    node_checks: tuple[str, ...] | None
     service_checks: list[ServiceCheckObject] | None
     checks: tuple[str, ...] | UnsetType
-    create_index: int
-    modify_index: int
 
 
 class CreatedObject(TypedDict):
     ID: str
 
 
-_CREATE_FIELDS: Final = fields(
-    id=text,  # ignored: the server chooses the id
-    name=text,
-    node=text,
-    lock_delay=anything,
-    behavior=text,
-    ttl=text,
-    node_checks=texts,
-    service_checks=many(
-        struct(
-            lambda id="", namespace="": ServiceCheck(id, namespace),
-            fields(id=text, namespace=text),
-            lenient=True,
-        )
-    ),
-    checks=texts,
-    create_index=unsigned,
-    modify_index=unsigned,
+_read_check = struct(partial(ServiceCheck, id=""), fields_of(ServiceCheck), lenient=True)
+#: The id and the indexes are ignored: the server chooses them.
+_CREATE_FIELDS: Final = fields_of(
+    Session, "ttl_ns", lock_delay_ns=anything, service_checks=many(_read_check)
 )
 
 
 def session_view(session: Session) -> SessionObject:
     checks = session.service_checks
-    return SessionObject(
-        session.id,
-        session.name,
-        session.node,
-        session.lock_delay_ns,
-        session.behavior,
-        session.ttl,
-        session.node_checks,
-        None if checks is None else list(map(ServiceCheckObject.of, checks)),
-        session.checks or UNSET,
-        session.create_index,
-        session.modify_index,
-    )
+    shown = None if checks is None else list(map(ServiceCheckObject.of, checks))
+    return SessionObject.of(session, service_checks=shown, checks=session.checks or UNSET)
 
 
 @routes.put(
@@ -196,9 +161,9 @@ def _null_lists(given: Any) -> dict[str, None]:
 
 def _lock_delay_ns(given: dict[str, Any]) -> int:
     """Read a duration text, nanoseconds, or a small number of seconds. Raise `ValueError`."""
-    if "lock_delay" not in given:
+    if "lock_delay_ns" not in given:
         return DEFAULT_LOCK_DELAY_NS
-    value, delay = given["lock_delay"], 0
+    value, delay = given["lock_delay_ns"], 0
     if isinstance(value, str):
         delay = parse_duration(value)
     elif isinstance(value, int | float) and not isinstance(value, bool):

@@ -5,7 +5,7 @@ Each object of the API is described once for each direction, by an annotated typ
 - A request body becomes a record of `registry.values`. `body_readers` derives the fields, their
   readers and the schema from the record.
 - An answer is a `View`. Its annotations give the order of the fields, the schema, and what
-  `?filter=` can select.
+  `?filter=` can select. `derived_from` takes them from the record.
 
 Service mesh settings are the exception: `registry.state.mesh.settings` has their fields.
 """

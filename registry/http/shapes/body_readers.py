@@ -157,11 +157,6 @@ def many(read: JsonReader) -> JsonReader:
     return read_list
 
 
-@reader(type="array", items=text.schema)
-def texts(value: Any, path: str) -> tuple[str, ...]:
-    return tuple(many(text)(value, path))
-
-
 def mapping(read: JsonReader) -> JsonReader:
     @reader(type="object", additionalProperties=read.schema)
     def read_mapping(value: Any, path: str) -> dict[str, Any]:
@@ -197,7 +192,7 @@ def fields_of(
 ) -> dict[str, Field]:
     """Return the fields of a record, `without` some. `stated` replaces readers and adds fields."""
     derived = {
-        name: _reader_of(hint)
+        name: duration if name.endswith("_ns") else _reader_of(hint)
         for name, hint in _hints(record).items()
         if name not in without and name not in stated
     }
@@ -230,6 +225,8 @@ def _reader_of(hint: Any) -> JsonReader:
     first, *rest = get_args(hint) or (hint,)
     if get_origin(hint) is dict:
         return mapping(_reader_of(rest[0]))
+    if get_origin(hint) is list:
+        return many(_reader_of(first))
     if get_origin(hint) is tuple:
         items = many(_reader_of(first))
         return JsonReader(lambda value, path: tuple(items(value, path)), items.schema)

@@ -14,10 +14,9 @@ from registry.http.shapes.body_readers import (
     text,
     unsigned,
 )
-from registry.http.shapes.check_definitions import read_definition
 from registry.http.shapes.mesh_settings import read_connect, read_proxy
 from registry.state.catalog.commands import Deregister, Register
-from registry.values.catalog import Check, Service, ServicePort
+from registry.values.catalog import Check, CheckSpec, Service, ServicePort
 
 _PORTS = many(record(ServicePort))
 
@@ -32,7 +31,8 @@ SERVICE_FIELDS = {
     ),
     "service": Field("name", text, "Service"),
 }
-CHECK_FIELDS = fields_of(Check, definition=read_definition)
+_read_definition = struct(CheckSpec, fields_of(CheckSpec, output_max_size=unsigned), lenient=True)
+CHECK_FIELDS = fields_of(Check, definition=_read_definition)
 
 _read_check = struct(Check, CHECK_FIELDS)
 

@@ -1,6 +1,8 @@
 """Nodes, services and checks of the catalog in the API's JSON format.
 
 The order of fields, and whether an unset field is null, empty or absent, are the same as in Consul.
+These views are written out, because that is the fastest way to fill them. A test makes
+sure that they show every field of the records.
 """
 
 from __future__ import annotations
@@ -8,14 +10,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.http.shapes.check_definitions import definition_view
 from registry.http.shapes.mesh_settings import ConnectSettings, ProxySettings, proxy_view
 from registry.http.shapes.views import View
 from registry.state.catalog.health import InstanceHealth
 from registry.state.catalog.queries import NodeServicesResult, ServiceInstance
-from registry.values.catalog import Check, Node, Service, ServicePort, Weights
+from registry.values.api_names import spelled
+from registry.values.catalog import Check, CheckSpec, Node, Service, ServicePort, Weights
+from registry.values.durations import format_duration
 
 
 class NodeView(View, frozen=True):
@@ -230,3 +234,32 @@ def instance_view(found: InstanceHealth) -> InstanceView:
 def node_services_view(found: NodeServicesResult) -> NodeServicesView:
     services = {service.id: service_view(service) for service in found.services}
     return NodeServicesView(node_view(found.node), services)
+
+
+#: Fields of `CheckSpec` with their names in the API.
+_NAMES = {name: spelled(name) for name in CheckSpec.__struct_fields__}
+#: Shown as text with a unit. The TTL is shown as a number, as in Consul.
+_TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
+
+_NO_SPEC = CheckSpec()
+
+
+def definition_view(spec: CheckSpec) -> dict[str, Any]:
+    """Return the fields of a check's definition that are set."""
+    if spec == _NO_SPEC:
+        return {}
+    values = ((field, name, getattr(spec, field)) for field, name in _NAMES.items())
+    return {
+        name: format_duration(value) if field in _TIMES else value
+        for field, name, value in values
+        if value
+    }
+
+
+def show_record(record: Node | Service | Check) -> Any:
+    """Return plain data for change sinks of plugins. A service also has the name of its `Node`."""
+    if isinstance(record, Node):
+        return msgspec.to_builtins(node_view(record))
+    if isinstance(record, Service):
+        return {"Node": record.node, **msgspec.to_builtins(service_view(record))}
+    return msgspec.to_builtins(check_view(record))

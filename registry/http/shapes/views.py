@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Self
+from collections.abc import Callable
+from typing import Any, Self, TypeVar, get_type_hints
 
 import msgspec
 
@@ -17,3 +18,27 @@ class View(msgspec.Struct, frozen=True, gc=False, rename=spelled):
         """Return the view with these fields; all others are the attributes of `source`."""
         others = (name for name in cls.__struct_fields__ if name not in stated)
         return cls(**{name: getattr(source, name) for name in others}, **stated)
+
+
+_View = TypeVar("_View", bound=View)
+
+
+def derived_from(
+    record: type[msgspec.Struct], *without: str, **names: str
+) -> Callable[[type[_View]], type[_View]]:
+    """Return a decorator that gives a view the fields of a record in their order, `without` some.
+
+    The class states only the fields that have another type, and `names` those that have another
+    name in the API. A new field of the record is shown without a change of the view.
+    """
+
+    def derive(view: type[_View]) -> Any:
+        hints = get_type_hints(record) | get_type_hints(view)
+        fields = [
+            (name, hints[name], msgspec.field(name=names.get(name)))
+            for name in record.__struct_fields__
+            if name not in without
+        ]
+        return msgspec.defstruct(view.__name__, fields, bases=(View,), module=view.__module__)
+
+    return derive

@@ -9,8 +9,10 @@ import pytest
 
 from registry.http.api import HttpError
 from registry.http.filter import compile_filter
+from registry.http.shapes import catalog_views
 from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, record
-from registry.http.shapes.views import View
+from registry.http.shapes.views import View, derived_from
+from registry.values import catalog
 from registry.values.bounds import Unsigned
 
 
@@ -71,3 +73,29 @@ def test_filters_select_the_typed_fields_of_a_view() -> None:
     assert compile_filter("ServiceID == a and Weights.x == 1", SampleView)(item)
     with pytest.raises(HttpError, match='Selector "Meta" is not valid'):
         compile_filter("Meta.x == 1", SampleView)
+
+
+def test_a_derived_view_has_the_fields_of_its_record_in_their_order() -> None:
+    @derived_from(Sample, "key", "others", "tags", size="Bytes")
+    class Derived(View, frozen=True):
+        port: int
+
+    shown = msgspec.json.encode(Derived.of(Sample("a", Port(1)), port=1))
+    assert shown == b'{"Name":"a","Port":1,"Bytes":5,"ModifyIndex":7}'
+
+
+@pytest.mark.parametrize(
+    ("kind", "view", "differences"),
+    [
+        (catalog.Node, catalog_views.NodeView, set()),
+        (catalog.Check, catalog_views.CheckView, set()),
+        (catalog.Service, catalog_views.NodeServiceView, {"name", "service", "node"}),
+        (catalog.ServiceAddress, catalog_views.AddressView, set()),
+        (catalog.ServicePort, catalog_views.PortView, set()),
+        (catalog.Weights, catalog_views.WeightsView, set()),
+    ],
+)
+def test_the_views_of_the_catalog_show_every_field(
+    kind: type[msgspec.Struct], view: type[View], differences: set[str]
+) -> None:
+    assert set(kind.__struct_fields__) ^ set(view.__struct_fields__) == differences

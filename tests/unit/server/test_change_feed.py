@@ -11,7 +11,7 @@ import pytest
 
 from registry.errors import NotLeader, PluginError
 from registry.hooks import Change, ChangeSink, Origin, PlaceLost
-from registry.http.shapes.change_data import show_record
+from registry.http.shapes.catalog_views import show_record
 from registry.server import change_feed
 from registry.server.change_feed import ChangeFeed
 from registry.state import base
