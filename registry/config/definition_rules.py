@@ -56,7 +56,8 @@ def validate_service(service: ServiceDefinition) -> None:
         raise DefinitionRefused(f"Invalid Weights: {reason}")
     if reason := metadata_error(service.meta):
         raise DefinitionRefused(f"Invalid Service Meta: {reason}")
-    if reason := mesh_error(service.kind, service.port, service.proxy, service.connect):
+    kind = service.kind
+    if kind and (reason := mesh_error(kind, service.port, service.proxy, service.connect)):
         raise DefinitionRefused(reason)
     if reason := ports_error(service.ports, service.port):
         raise DefinitionRefused(reason)
