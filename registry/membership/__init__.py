@@ -5,6 +5,6 @@ them members and adds graceful leaves, user events and queries. `shell` owns the
 `interfaces` defines the interfaces between these parts. Bad input from the network never raises: it
 is dropped and counted.
 
-To read the code, start with `interfaces`; to use it, with `shell.GossipPool`. DESIGN.md has the
+To read the code, start with `interfaces`; to use it, with `shell.pool`. DESIGN.md has the
 reasons.
 """

@@ -1,7 +1,7 @@
 """The interfaces between the layers of gossip: the SWIM core, the Serf core and the shell.
 
     shell  ── packets, streams, time ──>  SwimCore  ── Delegate ──>  SerfCore
-    shell  <── SwimOutput ──────────────  SwimCore  <── LowerLayer ──  SerfCore
+    shell  <── SwimOutput ──────────────  SwimCore  <── SwimLayer ──  SerfCore
 
 `SwimCore` implements `registry.membership.serf.context.SwimLayer`; `SerfCore` implements
 `Delegate`. All calls are synchronous and happen during one input of the SWIM core, at its `now_ms`.
@@ -11,24 +11,22 @@ order.
 Streams. Each TCP connection carries one message each way (gossip.md, 2.7). A plain message does
 not start with its length, so a `StreamBuffer` tells the shell when the message is complete.
 
-* Outgoing: the core emits `OpenStream`; the shell connects, writes `data` and, if `expects_reply`,
-  reads until a `StreamBuffer` has a complete message or the other side closes. It then calls
-  `core.stream_reply(token, reply, now_ms)` exactly once: with the reply; with `b""` if the message
-  was written and no reply came or was expected; with None after a failure or `timeout_ms`.
+* Outgoing: the core emits `OpenStream`; the shell connects, writes the content, and reads until a
+  `StreamBuffer` has a complete message or the other side closes. It then calls `core.handle_reply`
+  exactly once, also after a failure or `timeout_ms`.
 * Incoming: the shell reads one complete message (at most `STREAMS_MAX` at a time, each within the
-  configured timeout), calls `core.receive_stream_request`, writes the response if there is one, and
-  closes.
-* Both calls take long for a long message. A shell that must not block uses three steps instead:
-  `read_stream` in any thread; `handle_request` or `handle_reply`, whose iterator does a little work
-  at a time, between other inputs; and `StreamContent.seal` in any thread.
+  configured timeout), calls `core.handle_request`, writes the response if there is one, and closes.
+* A long message takes long, so there are three steps: `read_stream` in any thread; `handle_request`
+  or `handle_reply`, whose iterator does a little work at a time, between other inputs; and
+  `StreamContent.seal` in any thread.
 
 Source: gossip.md, sections 2 to 7.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any, Protocol, TypeAlias
+from collections.abc import Callable, Generator, Sequence
+from typing import Protocol, TypeAlias
 
 import msgspec
 
@@ -136,11 +134,6 @@ class OpenStream(msgspec.Struct, frozen=True):
     address: Address
     content: StreamContent
     timeout_ms: int
-    expects_reply: bool = True
-
-    @property
-    def data(self) -> bytes:
-        return self.content.seal()
 
 
 #: Handles a request on a stream step by step. Returns the response, or None to send nothing.
@@ -178,91 +171,3 @@ class LogNotice(msgspec.Struct, frozen=True):
 SwimOutput: TypeAlias = (
     SendPacket | OpenStream | JoinFinished | JoinUnconfirmed | LeaveSent | LogNotice
 )
-
-
-class Swim(Protocol):
-    """The SWIM core as the shell and the Serf core use it, see
-    `registry.membership.swim.core.SwimCore`.
-
-    Methods without `now_ms` happen at the time of the last input, or of the last `at`.
-    """
-
-    # Start and time.
-    def start(self, delegate: Delegate, now_ms: float) -> None:
-        """Start as an alive node. Calls `delegate.node_joined` for this node."""
-        ...
-
-    def at(self, now_ms: float) -> None: ...
-    def advance(self, now_ms: float) -> None:
-        """Do everything that is due."""
-        ...
-
-    def next_deadline_ms(self) -> int:
-        """Return the latest time at which `advance` must be called."""
-        ...
-
-    def take_output(self) -> list[SwimOutput]: ...
-
-    # The network.
-    def receive_packet(self, data: bytes, source: Address, now_ms: float) -> None: ...
-    def receive_stream_request(
-        self, data: bytes, source: Address, now_ms: float
-    ) -> bytes | None: ...
-    def stream_reply(self, token: int, data: bytes | None, now_ms: float) -> None: ...
-    def read_stream(self, data: bytes | None) -> Any:
-        """Decode a request or reply for the next two methods. Changes nothing and never raises."""
-        ...
-
-    def handle_request(self, result: Any, source: Address) -> StreamSteps: ...
-    def handle_reply(self, token: int, result: Any) -> Iterator[None]: ...
-    def refuses_stream(self, data: bytes) -> bool:
-        """Whether a stream that begins with `data` must be refused, whatever follows."""
-        ...
-
-    # Requests of the layers above.
-    def join(self, address: Address) -> int:
-        """Start a push/pull with a node. Returns the token that `JoinFinished` will carry."""
-        ...
-
-    def rejoin(self, address: Address) -> None:
-        """Like `join`, but the result is only logged."""
-        ...
-
-    def leave(self) -> None:
-        """Announce that this node leaves. `LeaveSent` follows when that was sent often enough.
-
-        The caller needs its own timeout, and must keep the core running while other nodes may still
-        probe it.
-        """
-        ...
-
-    def update_meta(self, meta: bytes) -> None:
-        """Change this node's meta. Raises `TooLarge` beyond `META_BYTES_MAX`."""
-        ...
-
-    def forget(self, name: str) -> None:
-        """Remove a dead or left node at once."""
-        ...
-
-    def send_user(self, address: Address, data: bytes) -> None:
-        """Send a user message to `address` in one packet."""
-        ...
-
-    def send_user_reliably(self, address: Address, data: bytes) -> None:
-        """Send a user message to `address` by stream."""
-        ...
-
-    # State.
-    @property
-    def nodes(self) -> list[SwimNode]: ...
-    @property
-    def has_hearers(self) -> bool:
-        """Whether gossip goes to any node. Recently dead nodes count, as they may be alive."""
-        ...
-
-    @property
-    def health_score(self) -> int:
-        """0 is healthy. A node with a higher score waits longer before it suspects another node."""
-        ...
-
-    def statistics(self) -> dict[str, int]: ...

@@ -6,43 +6,23 @@ performs them on a real network, `tests/support` on a simulated one.
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import (
     JoinFinished,
     JoinUnconfirmed,
     LeaveSent,
-    LogNotice,
-    OpenStream,
-    SendPacket,
-    Swim,
+    SwimOutput,
 )
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.snapshot import SnapshotWrite
 from registry.membership.serf.values import (
-    Deliver,
-    Left,
-    NameLost,
-    PersistKeyring,
-    QueryAnswer,
-    QueryClosed,
+    SerfOutput,
 )
+from registry.membership.swim.core import SwimCore
 
-PoolOutput: TypeAlias = (
-    SendPacket
-    | OpenStream
-    | JoinFinished
-    | JoinUnconfirmed
-    | Deliver
-    | QueryAnswer
-    | QueryClosed
-    | PersistKeyring
-    | SnapshotWrite
-    | Left
-    | NameLost
-    | LogNotice
-)
+PoolOutput: TypeAlias = SwimOutput | SerfOutput | SnapshotWrite
 
 
 class PoolCore:
@@ -51,7 +31,7 @@ class PoolCore:
     Times may have a fraction, which only matters for measuring round trips.
     """
 
-    def __init__(self, swim: Swim, serf: SerfCore, now_ms: float) -> None:
+    def __init__(self, swim: SwimCore, serf: SerfCore, now_ms: float) -> None:
         self.swim = swim
         self.serf = serf
         self.serf.at(int(now_ms))
@@ -74,30 +54,18 @@ class PoolCore:
         self.serf.at(int(now_ms))
         self.swim.receive_packet(data, source, now_ms)
 
-    def receive_stream_request(self, data: bytes, source: Address, now_ms: float) -> bytes | None:
-        self.serf.at(int(now_ms))
-        return self.swim.receive_stream_request(data, source, now_ms)
-
-    def stream_reply(self, token: int, data: bytes | None, now_ms: float) -> None:
-        self.serf.at(int(now_ms))
-        self.swim.stream_reply(token, data, now_ms)
-
-    def read_stream(self, data: bytes | None) -> Any:
-        """Like `Swim.read_stream`. May run in any thread."""
-        return self.swim.read_stream(data)
-
     def take_output(self) -> list[PoolOutput]:
         """Return all outputs in order, including those that other outputs cause."""
         outputs: list[PoolOutput] = []
         while batch := [*self.swim.take_output(), *self.serf.take_output()]:
             for output in batch:
                 if isinstance(output, LeaveSent):
-                    self.serf.swim_left()
+                    self.serf.leaving.swim_left()
                     continue
                 if isinstance(output, JoinUnconfirmed):
-                    self.serf.is_refused = True
+                    self.serf.leaving.is_refused = True
                 elif isinstance(output, JoinFinished) and output.error is None:
-                    self.serf.is_refused = False
+                    self.serf.leaving.is_refused = False
                 outputs.append(output)
         if write := self.serf.take_snapshot_write():
             outputs.append(write)

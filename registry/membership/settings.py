@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
 from registry.membership.addresses import Address
-from registry.membership.merge_rules import MergeRules, OpenRules
+from registry.membership.merge_rules import MergeRules
 from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.filters import PatternCompiler
 from registry.membership.swim.config import SwimConfig
+from registry.values.members import Member
 
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
@@ -21,16 +22,12 @@ class Meter(Protocol):
     """Receives measurements. `registry.agent.telemetry.metrics.Metrics` is one."""
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
-    def gauge(self, name: str, value: float, **labels: str) -> None: ...
 
 
 class SilentMeter:
     """Ignores all measurements."""
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
-        """Do nothing."""
-
-    def gauge(self, name: str, value: float, **labels: str) -> None:
         """Do nothing."""
 
 
@@ -46,7 +43,7 @@ class PoolSettings:
     advertise: Address | None = None
     swim: SwimConfig = field(default_factory=SwimConfig)
     serf: SerfConfig = field(default_factory=SerfConfig)
-    rules: MergeRules = field(default_factory=OpenRules)
+    rules: MergeRules | None = None  # None accepts every member
     #: Encryption keys, primary first. A keyring file takes precedence. Without keys there is no
     #: encryption.
     keys: tuple[bytes, ...] = ()
@@ -56,3 +53,22 @@ class PoolSettings:
     allowed_networks: tuple[Network, ...] | None = None
     meter: Meter = field(default_factory=SilentMeter)
     label: str = "lan"
+
+    def allows(self, host: str) -> bool:
+        """Whether the IP address is in an allowed network."""
+        if self.allowed_networks is None:
+            return True
+        try:
+            address = ipaddress.ip_address(host.partition("%")[0])
+        except ValueError:
+            return False
+        if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
+            address = address.ipv4_mapped
+        return any(address in network for network in self.allowed_networks)
+
+    def merge_error(self, members: Sequence[Member]) -> str | None:
+        """Return why these members must not join, or None if they may."""
+        for member in members:
+            if not self.allows(member.address):
+                return f"Member '{member.name}' has address {member.address}, not allowed here"
+        return self.rules(members) if self.rules else None

@@ -27,8 +27,8 @@ from registry.errors import (
 from registry.membership.agent_tags import AgentTags
 from registry.membership.fields import pack
 from registry.membership.merge_rules import LanRules
-from registry.membership.profiles import CONSUL_DEV
 from registry.membership.serf.filters import NodeFilter
+from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import (
     MemberEvent,
     MemberEventKind,
@@ -37,7 +37,7 @@ from registry.membership.serf.values import (
     UserEvent,
 )
 from registry.membership.settings import PoolSettings
-from registry.membership.shell import GossipPool
+from registry.membership.shell.pool import GossipPool
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import PLAIN_REFUSED, Envelope
 from registry.membership.swim.stream_reading import read_stream
@@ -53,6 +53,7 @@ from registry.membership.swim.wire import (
 from registry.state.regexp import compile_pattern
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
+from support.gossip_profiles import CONSUL_DEV
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
@@ -255,11 +256,13 @@ async def test_a_query_returns_answers_and_acks() -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(answer())
             only = [NodeFilter(("beta",))]
-            stream = alpha.pool.query("shout", b"hey", filters=only, wants_acks=True)
+            stream = alpha.pool.query(
+                NewQuery(name="shout", payload=b"hey", filters=tuple(only), wants_acks=True)
+            )
             heard = [(one.node, one.is_ack, one.payload) async for one in stream]
         assert sorted(heard) == [("beta", False, b"HEY"), ("beta", True, b"")]
         with pytest.raises(TooLarge):
-            await anext(alpha.pool.query("shout", b"x" * 2000))
+            await anext(alpha.pool.query(NewQuery(name="shout", payload=b"x" * 2000)))
 
 
 async def test_coordinates_are_measured() -> None:

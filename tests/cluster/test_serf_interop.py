@@ -22,8 +22,8 @@ import msgspec
 import pytest
 
 from registry.errors import Unavailable
-from registry.membership import profiles
 from registry.membership.serf.filters import Filter, NodeFilter, TagFilter
+from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import (
     MemberEvent,
     QueryAnswer,
@@ -32,10 +32,11 @@ from registry.membership.serf.values import (
     UserEvent,
 )
 from registry.membership.settings import PoolSettings
-from registry.membership.shell import GossipPool
+from registry.membership.shell.pool import GossipPool
 from registry.state.regexp import compile_pattern
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
+from support.gossip_profiles import SERF_LOCAL
 
 SERF = shutil.which("serf")
 
@@ -202,7 +203,7 @@ class Ours:
 async def our_member(
     name: str, *, key: bytes | None = None, files: Path | None = None, port: int = 0, host: str = ""
 ) -> AsyncIterator[Ours]:
-    profile = profiles.SERF_LOCAL
+    profile = SERF_LOCAL
     pool = GossipPool(
         PoolSettings(
             name=name,
@@ -324,7 +325,9 @@ async def answers_to(
     relay_factor: int = 0,
 ) -> list[QueryAnswer]:
     question = asker.pool.query(
-        "who", filters=filters, wants_acks=wants_acks, relay_factor=relay_factor
+        NewQuery(
+            name="who", filters=tuple(filters), wants_acks=wants_acks, relay_factor=relay_factor
+        )
     )
     return [answer async for answer in question]
 

@@ -10,13 +10,13 @@ import pytest
 from registry.membership.agent_tags import AgentTags
 from registry.membership.interfaces import JoinFinished
 from registry.membership.merge_rules import LanRules
-from registry.membership.profiles import CONSUL_LAN, SERF_LOCAL, Profile
 from registry.membership.serf.core import SerfCore
-from registry.membership.serf.query_handling import NewQuery
+from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import QueryAnswer, QueryClosed, UserEvent
 from registry.state.regexp import compile_pattern
 from registry.values.members import MemberStatus
 from support.gossip_network import GossipNetwork
+from support.gossip_profiles import CONSUL_LAN, SERF_LOCAL, Profile
 
 SEEDS = range(5)
 NAMES = [f"n{number}" for number in range(8)]
@@ -44,7 +44,7 @@ def network(
 
 
 def fire(serf: SerfCore, name: str) -> None:
-    serf.user_event(name, b"", coalesce=False)
+    serf.events.fire(name, b"", coalesce=False)
 
 
 def views(made: GossipNetwork) -> list[dict[str, MemberStatus]]:
@@ -65,13 +65,13 @@ def test_all_members_find_each_other(seed: int, key: bytes | None) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_leaving_members_are_left_and_crashed_members_are_failed(seed: int) -> None:
     made = network(seed, loss=0.05)
-    made.ask("n1", lambda serf: serf.leave())
+    made.ask("n1", lambda serf: serf.leaving.begin())
     made.crash("n2")
     made.run(60_000)
     assert not made.members["n1"].is_up  # the leave has finished
     assert agreed(made, n1=MemberStatus.LEFT, n2=MemberStatus.FAILED)
 
-    made.ask("n3", lambda serf: serf.force_leave("n2"))
+    made.ask("n3", lambda serf: serf.intents.force_leave("n2"))
     made.run(30_000)
     assert agreed(made, n1=MemberStatus.LEFT, n2=MemberStatus.LEFT)
 
@@ -85,7 +85,7 @@ def test_leaving_members_are_left_and_crashed_members_are_failed(seed: int) -> N
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_live_member_contradicts_a_forced_leave(seed: int) -> None:
     made = network(seed)
-    made.ask("n3", lambda serf: serf.force_leave("n4", prune=True))
+    made.ask("n3", lambda serf: serf.intents.force_leave("n4", prune=True))
     made.run(60_000)
     assert agreed(made)
 
@@ -140,14 +140,14 @@ def acknowledged(made: GossipNetwork, asker: str) -> set[str]:
 
 
 def ask_who(serf: SerfCore) -> None:
-    serf.query(NewQuery(name="who", wants_acks=True))
+    serf.queries.ask(NewQuery(name="who", wants_acks=True))
 
 
 def test_messages_are_not_repeated_without_end() -> None:
     """This holds even if some receivers are dead or have left."""
     made = network(1)
     made.crash("n1")
-    made.ask("n2", lambda serf: serf.leave())
+    made.ask("n2", lambda serf: serf.leaving.begin())
     made.run(10_000)
     for name in ("n3", "n4"):
         made.ask(name, ask_who)

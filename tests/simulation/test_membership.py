@@ -18,6 +18,7 @@ import pytest
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.wire import NodeState
 from registry.values.members import MemberStatus
+from support.gossip_profiles import CONSUL_DEV, SERF_LOCAL
 from support.swim import SimulatedNode, SwimPool
 
 LONG = bool(os.environ.get("REGISTRY_MEMBERSHIP_LONG"))
@@ -27,9 +28,9 @@ MINUTE_MS = 60 * SECOND_MS
 HOUR_MS = 60 * MINUTE_MS
 
 #: Compression is tested elsewhere; here it would only cost time.
-LAN = msgspec.structs.replace(SwimConfig.lan(), compresses=False)
-LOCAL = msgspec.structs.replace(SwimConfig.local(), compresses=False)
-CONSUL_DEV = msgspec.structs.replace(SwimConfig.consul_dev(), compresses=False)
+LAN = msgspec.structs.replace(SwimConfig(), compresses=False)
+LOCAL = msgspec.structs.replace(SERF_LOCAL.swim, compresses=False)
+DEV = msgspec.structs.replace(CONSUL_DEV.swim, compresses=False)
 
 
 def grown(seed: int, count: int, config: SwimConfig) -> SwimPool:
@@ -71,7 +72,7 @@ def leaves(pool: SwimPool) -> list[tuple[str, str]]:
     [
         pytest.param(LAN, 200, id="lan"),
         pytest.param(LOCAL, 200 if LONG else 60, id="local"),
-        pytest.param(CONSUL_DEV, 200 if LONG else 60, id="consul-dev"),
+        pytest.param(DEV, 200 if LONG else 60, id="consul-dev"),
     ],
 )
 @pytest.mark.timeout(3600)

@@ -14,17 +14,18 @@ from dataclasses import dataclass, field
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import JoinFinished, OpenStream, SendPacket
-from registry.membership.merge_rules import MergeRules, OpenRules
+from registry.membership.merge_rules import MergeRules
 from registry.membership.pool_core import PoolCore, PoolOutput
-from registry.membership.profiles import SERF_LOCAL, Profile
 from registry.membership.serf.context import SerfContext
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.filters import PatternCompiler
-from registry.membership.serf.member_table import MemberTable
 from registry.membership.serf.values import Deliver, Left, SerfEvent
+from registry.membership.settings import PoolSettings
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
 from registry.values.members import MemberStatus
+from support.gossip_profiles import SERF_LOCAL, Profile
+from support.gossip_streams import receive_stream_request, stream_reply
 
 _DELAY_MS = (0.2, 3.0)
 
@@ -70,30 +71,26 @@ class GossipNetwork:
         address = old.address if old else (f"10.0.0.{len(self.members) + 1}", 7946)
         if old is not None:
             old.is_up = False
-        member = SimulatedMember(name, address, self._core(name, address, rules or OpenRules()))
+        member = SimulatedMember(name, address, self._core(name, address, rules))
         self.members[name] = self._by_address[address] = member
         self._carry_out(member)
         return member
 
-    def _core(self, name: str, address: Address, rules: MergeRules) -> PoolCore:
+    def _core(self, name: str, address: Address, rules: MergeRules | None) -> PoolCore:
         swim_config, serf_config = self._profile.swim, self._profile.serf
         rng = random.Random(self._rng.getrandbits(64))
         ring = Keyring([self._key]) if self._key else None
         swim = SwimCore(swim_config, name, address, rng=rng, keyring=ring)
-        context = SerfContext(
-            config=serf_config,
+        settings = PoolSettings(
             name=name,
-            address=address,
             tags={"role": "node"},
-            rng=rng,
+            bind=address,
             compile_pattern=self._compile_pattern,
-            members=MemberTable(recent_intent_timeout_ms=serf_config.recent_intent_timeout_ms),
-            lower=swim,
-            gossip_interval_ms=swim_config.gossip_interval_ms,
-            ring=ring,
-            now_ms=int(self.now_ms),
+            swim=swim_config,
+            serf=serf_config,
+            rules=rules,
         )
-        serf = SerfCore(context, rules=rules, retransmit_mult=swim_config.retransmit_mult)
+        serf = SerfCore(SerfContext(settings, address, swim, rng, int(self.now_ms), ring))
         return PoolCore(swim, serf, self.now_ms)
 
     def join(self, name: str, through: str) -> None:
@@ -149,7 +146,7 @@ class GossipNetwork:
         if isinstance(output, Left):
             member.is_up = False
         elif isinstance(output, JoinFinished) and output.error is None:
-            self.ask(member.name, SerfCore.announce_join)
+            self.ask(member.name, lambda serf: serf.intents.announce_join())
 
     def _send(self, sender: SimulatedMember, packet: SendPacket) -> None:
         if self._rng.random() < self.loss:
@@ -169,15 +166,14 @@ class GossipNetwork:
             reply: bytes | None = None
             if receiver is not None and receiver.is_up:
                 reply = (
-                    receiver.core.receive_stream_request(stream.data, sender.address, self.now_ms)
-                    or b""
+                    receive_stream_request(receiver.core, stream.content.seal(), self.now_ms) or b""
                 )
                 self._carry_out(receiver)
             self._later(self._rng.uniform(*_DELAY_MS), lambda: answered(reply))
 
         def answered(reply: bytes | None) -> None:
             if sender.is_up:
-                sender.core.stream_reply(stream.token, reply, self.now_ms)
+                stream_reply(sender.core, stream.token, reply, self.now_ms)
                 self._carry_out(sender)
 
         self._later(self._rng.uniform(*_DELAY_MS), arrive)

@@ -11,21 +11,20 @@ import random
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import ClassVar
 
 import msgspec
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import LogNotice
-from registry.membership.merge_rules import OpenRules
 from registry.membership.serf import key_queries
 from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.filters import Filter, NodeFilter, PatternCompiler, TagFilter
-from registry.membership.serf.member_table import MemberTable
 from registry.membership.serf.messages import KeyResponse, decode, encode_tags
-from registry.membership.serf.query_handling import NewQuery
+from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import (
     Deliver,
     Left,
@@ -38,6 +37,7 @@ from registry.membership.serf.values import (
     SerfOutput,
     UserEvent,
 )
+from registry.membership.settings import PoolSettings
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.wire import SwimNode
 from registry.values.members import Member
@@ -60,7 +60,7 @@ class Node:
     def name(self) -> str:
         return self.node.name
 
-    # LowerLayer.
+    # SwimLayer.
 
     @property
     def has_hearers(self) -> bool:
@@ -74,7 +74,7 @@ class Node:
 
     def leave(self) -> None:
         self.pool.bury(self)
-        self.core.swim_left()
+        self.core.leaving.swim_left()
 
     def update_meta(self, meta: bytes) -> None:
         self.node = msgspec.structs.replace(self.node, meta=meta)
@@ -91,6 +91,7 @@ class SerfPool:
 
     def __init__(self, compile_pattern: PatternCompiler, config: SerfConfig, seed: int = 1) -> None:
         self.now_ms = 0
+        self.persists_keyring = False
         self.nodes: dict[str, Node] = {}
         self.mail: list[tuple[Address, bytes]] = []
         self.heard: list[str] = []
@@ -106,20 +107,16 @@ class SerfPool:
         """
         address = ("10.0.0.1", 8000 + len(self.nodes))
         node = Node(self, SwimNode(name, address, encode_tags(tags)))
-        context = SerfContext(
-            config=self._config,
+        settings = PoolSettings(
             name=name,
-            address=address,
             tags=tags,
-            rng=random.Random(self._rng.random()),
+            bind=address,
             compile_pattern=self._compile_pattern,
-            members=MemberTable(recent_intent_timeout_ms=self._config.recent_intent_timeout_ms),
-            lower=node,
-            gossip_interval_ms=GOSSIP_INTERVAL_MS,
-            ring=Keyring(keys) if keys else None,
-            now_ms=self.now_ms,
+            serf=self._config,
+            keyring_file=Path("unused") if self.persists_keyring else None,
         )
-        node.core = SerfCore(context, rules=OpenRules(), retransmit_mult=4)
+        rng, ring = random.Random(self._rng.random()), Keyring(keys) if keys else None
+        node.core = SerfCore(SerfContext(settings, address, node, rng, self.now_ms, ring))
         self.nodes[name] = node
         self._hear_alive(node, node)
         return node
@@ -133,7 +130,7 @@ class SerfPool:
 
     def join(self, node: Node, other: Node) -> None:
         self.sync(node, other)
-        node.core.announce_join()
+        node.core.intents.announce_join()
 
     def sync(self, node: Node, other: Node | None) -> None:
         """Exchange states (push/pull): afterwards both nodes know what either knew before."""
@@ -267,8 +264,10 @@ class SerfTranscript:
 
     def _configure(self, words: list[str]) -> list[str]:
         changes = {name: int(value) for name, value in _pairs(words)}
+        persists_keyring = bool(changes.pop("persists_keyring", 0))
         config = msgspec.structs.replace(SerfConfig(), **changes)
         self._pool = SerfPool(self._compile_pattern, config)
+        self._pool.persists_keyring = persists_keyring
         return []
 
     def _start(self, words: list[str]) -> list[str]:
@@ -281,13 +280,13 @@ class SerfTranscript:
         by, change, *letter = words
         payload = key_queries.encode_request(_key(letter[0]) if letter else b"")
         name = f"_serf_{change}-{'keys' if change == 'list' else 'key'}"
-        self._node(by).core.query(NewQuery(name=name, payload=payload))
+        self._node(by).core.queries.ask(NewQuery(name=name, payload=payload))
         return []
 
     def _persisted(self, words: list[str]) -> list[str]:
         """Report that the node's keyring was written, or the error that prevented it."""
         by, token, *error = words
-        self._node(by).core.keyring_persisted(int(token), " ".join(error) or None)
+        self._node(by).core.queries.keyring_persisted(int(token), " ".join(error) or None)
         return []
 
     def _join(self, words: list[str]) -> list[str]:
@@ -309,16 +308,16 @@ class SerfTranscript:
         return []
 
     def _leave(self, words: list[str]) -> list[str]:
-        self._node(words[0]).core.leave()
+        self._node(words[0]).core.leaving.begin()
         return []
 
     def _force_leave(self, words: list[str]) -> list[str]:
-        self._node(words[0]).core.force_leave(words[1], prune="prune" in words[2:])
+        self._node(words[0]).core.intents.force_leave(words[1], prune="prune" in words[2:])
         return []
 
     def _event(self, words: list[str]) -> list[str]:
         by, name, *payload = words
-        self._node(by).core.user_event(name, " ".join(payload).encode(), coalesce=False)
+        self._node(by).core.events.fire(name, " ".join(payload).encode(), coalesce=False)
         return []
 
     def _query(self, words: list[str]) -> list[str]:
@@ -331,13 +330,13 @@ class SerfTranscript:
             wants_acks="ack" in options,
             relay_factor=int(given.get("relay", "0")),
         )
-        self._node(by).core.query(question)
+        self._node(by).core.queries.ask(question)
         return []
 
     def _respond(self, words: list[str]) -> list[str]:
         by, *payload = words
         question = self._pool.questions[by]
-        self._node(by).core.respond(question, " ".join(payload).encode())
+        self._node(by).core.queries.respond(question, " ".join(payload).encode())
         return []
 
     def _tags(self, words: list[str]) -> list[str]:
@@ -353,7 +352,7 @@ class SerfTranscript:
 
     def _refused(self, words: list[str]) -> list[str]:
         """Tell the node that the pool does not list it."""
-        self._node(words[0]).core.is_refused = True
+        self._node(words[0]).core.leaving.is_refused = True
         return []
 
     def _believe(self, words: list[str]) -> list[str]:

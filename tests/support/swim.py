@@ -16,17 +16,16 @@ from dataclasses import dataclass, field
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import ANYBODY, OpenStream, Recipient, SendPacket, SwimOutput
-from registry.membership.merge_rules import OpenRules
 from registry.membership.pool_core import PoolCore, PoolOutput
-from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.context import SerfContext
 from registry.membership.serf.core import SerfCore
-from registry.membership.serf.member_table import MemberTable
+from registry.membership.settings import PoolSettings
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.wire import NodeState, SwimNode
 from registry.state.regexp import compile_pattern
+from support.gossip_streams import receive_stream_request, stream_reply
 
 
 @dataclass(slots=True)
@@ -130,7 +129,7 @@ class SwimPool:
         self.streams_fail = False
         self.packets = 0
         self.nodes: dict[str, SimulatedNode] = {}
-        self._config = config or SwimConfig.lan()
+        self._config = config or SwimConfig()
         self._keys = tuple(keys)
         self._delay_ms = delay_ms
         self._with_serf = with_serf
@@ -170,20 +169,15 @@ class SwimPool:
         return node
 
     def _serf_node(self, name: str, address: Address, core: SwimCore) -> SimulatedNode:
-        config = SerfConfig()
-        context = SerfContext(
-            config=config,
+        settings = PoolSettings(
             name=name,
-            address=address,
             tags={"role": "node"},
-            rng=random.Random(self._rng.getrandbits(64)),
+            bind=address,
             compile_pattern=compile_pattern,
-            members=MemberTable(recent_intent_timeout_ms=config.recent_intent_timeout_ms),
-            lower=core,
-            gossip_interval_ms=self._config.gossip_interval_ms,
-            now_ms=int(self.now_ms),
+            swim=self._config,
         )
-        serf = SerfCore(context, rules=OpenRules(), retransmit_mult=self._config.retransmit_mult)
+        rng = random.Random(self._rng.getrandbits(64))
+        serf = SerfCore(SerfContext(settings, address, core, rng, int(self.now_ms)))
         driver = PoolCore(core, serf, int(self.now_ms))
         return SimulatedNode(name, address, core, driver, RecordingDelegate(), serf)
 
@@ -316,7 +310,7 @@ class SwimPool:
                 sender.waiting.append(lambda: replied(reply))
             elif sender.is_running and not is_answered:
                 is_answered = True
-                sender.driver.stream_reply(stream.token, reply, self.now_ms)
+                stream_reply(sender.driver, stream.token, reply, self.now_ms)
                 self._flush(sender)
 
         def arrive() -> None:
@@ -329,7 +323,7 @@ class SwimPool:
             if not receiver.is_running:
                 self._later(stream.timeout_ms, lambda: replied(None))
                 return
-            reply = receiver.driver.receive_stream_request(stream.data, sender.address, self.now_ms)
+            reply = receive_stream_request(receiver.driver, stream.content.seal(), self.now_ms)
             self._flush(receiver)
             self._later(self._rng.uniform(*self._delay_ms), lambda: replied(reply or b""))
 

@@ -12,10 +12,10 @@ import msgspec
 from registry import COMPATIBLE_VERSION
 from registry.config.values import AgentConfig, Gossip
 from registry.membership.agent_tags import AgentTags
-from registry.membership.merge_rules import LanRules, WanRules
+from registry.membership.merge_rules import LanRules, wan_merge_error
 from registry.membership.serf.config import SerfConfig
 from registry.membership.settings import Meter, Network, PoolSettings
-from registry.membership.swim.config import SwimConfig
+from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.state.base import FEATURE_LEVEL
 from registry.state.regexp import compile_pattern
 from registry.values.durations import MILLISECOND
@@ -31,7 +31,7 @@ def lan_settings(
         bind=(config.serf_lan or config.bind_addr, config.ports.serf_lan),
         advertise=(config.advertise_addr, config.ports.serf_lan),
         compile_pattern=compile_pattern,
-        swim=_swim(config, config.gossip_lan, SwimConfig.consul_lan()),
+        swim=_swim(config, config.gossip_lan, LAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_ns),
         rules=LanRules(name=config.node_name, node_id=node_id, datacenter=config.datacenter),
         keys=_keys(config),
@@ -53,9 +53,9 @@ def wan_settings(
         bind=(config.serf_wan or config.bind_addr, config.ports.serf_wan),
         advertise=(config.advertise_addr_wan or config.advertise_addr, config.ports.serf_wan),
         compile_pattern=compile_pattern,
-        swim=_swim(config, config.gossip_wan, SwimConfig.consul_wan()),
+        swim=_swim(config, config.gossip_wan, WAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_wan_ns),
-        rules=WanRules(),
+        rules=wan_merge_error,
         keys=_keys(config),
         keyring_file=_file(config, data_dir, "remote.keyring"),
         snapshot_file=data_dir / "serf" / "remote.snapshot" if data_dir else None,

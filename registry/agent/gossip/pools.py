@@ -19,7 +19,7 @@ from registry.errors import NotFound, RegistryError, Unavailable
 from registry.membership.agent_tags import read_server
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.settings import PoolSettings
-from registry.membership.shell import GossipPool
+from registry.membership.shell.pool import GossipPool
 from registry.server.members import host_port
 from registry.server.rpc.calls import KeysCall
 from registry.values.coordinates import Coordinate

@@ -6,6 +6,9 @@ keeps three of them (members, user events, queries), each starting at 1.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
 #: Times have 64 bits, and no later message could follow one with the highest time. So beyond this
 #: value a clock only accepts small steps, and a forged message cannot bring it to the end.
 TIME_MAX = 2**63
@@ -14,23 +17,23 @@ TIME_MAX = 2**63
 STEP_MAX = 2**16
 
 
+#: Messages with one Lamport time: usually a few, sent at once by several members. More are dropped.
+MESSAGES_PER_SLOT_MAX = 256
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True)
 class LamportClock:
     """A counter that is always greater than every time it has witnessed."""
 
-    __slots__ = ("_time",)
-
-    def __init__(self) -> None:
-        self._time = 1
-
-    @property
-    def time(self) -> int:
-        """The time that this member's next message will carry."""
-        return self._time
+    #: The time that this member's next message will carry.
+    time: int = 1
 
     def take(self) -> int:
         """Return the current time and advance the clock, so that the time is used once."""
-        taken = self._time
-        self._time += 1
+        taken = self.time
+        self.time += 1
         return taken
 
     def witness(self, time: int) -> bool:
@@ -38,11 +41,46 @@ class LamportClock:
 
         Returns False if no member can have reached that time. The message must then be ignored.
         """
-        if time >= max(TIME_MAX, self._time + STEP_MAX):
+        if time >= max(TIME_MAX, self.time + STEP_MAX):
             return False
-        self._time = max(self._time, time + 1)
+        self.time = max(self.time, time + 1)
         return True
 
     def catch_up(self, time: int) -> None:
         """Advance the clock to that of the pool that this member joins. Forged times are capped."""
-        self.witness(min(time, max(TIME_MAX - 1, self._time + STEP_MAX // 2)))
+        self.witness(min(time, max(TIME_MAX - 1, self.time + STEP_MAX // 2)))
+
+
+class SeenMessages(Generic[_T]):
+    """Detects which events or queries are new, as gossip and push/pull bring each several times.
+
+    It is a ring: a message of time t is in slot t mod `size`. If a message is more than one ring
+    behind the clock, it may be a repeat and is dropped (gossip.md, 8.4 to 8.6).
+    """
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._slots: dict[int, tuple[int, tuple[_T, ...]]] = {}
+        self._least_time = 0
+        self.clock = LamportClock()
+
+    def ignore_before(self, l_time: int) -> None:
+        """Ignore earlier messages: this member joined after them, or its last run had them."""
+        self._least_time = max(self._least_time, l_time)
+
+    def admit(self, l_time: int, message: _T) -> bool:
+        """Advance the clock and store the message. Returns False if it is a repeat or too old."""
+        if not self.clock.witness(l_time):
+            return False
+        if l_time < max(self._least_time, self.clock.time - self._size):
+            return False
+        slot = self._slots.get(l_time % self._size)
+        seen = slot[1] if slot and slot[0] == l_time else ()
+        if message in seen or len(seen) >= MESSAGES_PER_SLOT_MAX:
+            return False
+        self._slots[l_time % self._size] = (l_time, (*seen, message))
+        return True
+
+    def slots(self) -> list[tuple[int, tuple[_T, ...]]]:
+        """Return each stored time with its messages, oldest first."""
+        return sorted(self._slots.values())

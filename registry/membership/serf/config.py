@@ -34,15 +34,3 @@ class SerfConfig(msgspec.Struct, frozen=True, kw_only=True):
     resolves_name_conflicts: bool = False
     #: Whether an agent that had left rejoins its pool after a restart.
     rejoins_after_leave: bool = False
-    #: Whether key queries are answered only after the keyring was saved.
-    persists_keyring: bool = False
-
-    @classmethod
-    def of_serf_agent(cls) -> SerfConfig:
-        """The defaults of the Serf agent, where they differ."""
-        return cls(
-            protocol=5,
-            leave_propagate_delay_ms=SECOND_MS,
-            reconnect_timeout_ms=24 * HOUR_MS,
-            resolves_name_conflicts=True,
-        )

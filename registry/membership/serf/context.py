@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import enum
 import random
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from registry.membership.addresses import Address, pack_ip
+from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import LogNotice
-from registry.membership.serf.config import SerfConfig
-from registry.membership.serf.filters import PatternCompiler
 from registry.membership.serf.member_table import MemberTable
-from registry.membership.serf.values import Deliver, SerfEvent, SerfOutput
+from registry.membership.serf.snapshot import SnapshotLog
+from registry.membership.serf.values import (
+    Deliver,
+    MemberEvent,
+    MemberEventKind,
+    SerfEvent,
+    SerfOutput,
+)
+from registry.membership.settings import PoolSettings
 from registry.membership.swim.crypto import Keyring
-from registry.values.members import Member, MemberStatus
 
 
 class SwimLayer(Protocol):
@@ -30,7 +34,7 @@ class SwimLayer(Protocol):
         ...
 
     def leave(self) -> None:
-        """Announce that this node leaves. `SerfCore.swim_left` is called after it was sent."""
+        """Announce that this node leaves. `Leaving.swim_left` is called after it was sent."""
         ...
 
     def update_meta(self, meta: bytes) -> None: ...
@@ -52,30 +56,40 @@ class MemberPhase(enum.Enum):
     LEFT = "left"
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(eq=False)
 class SerfContext:
-    config: SerfConfig
-    name: str
+    settings: PoolSettings
+    #: The address at which other members reach this one.
     address: Address
-    tags: Mapping[str, str]
-    rng: random.Random
-    compile_pattern: PatternCompiler
-    members: MemberTable
     lower: SwimLayer
-    gossip_interval_ms: int
-    ring: Keyring | None = None
+    rng: random.Random
     now_ms: int = 0
+    ring: Keyring | None = None  # None: no encryption
+    snapshot: SnapshotLog | None = None  # None: no snapshot file
     phase: MemberPhase = MemberPhase.ALIVE
     outputs: list[SerfOutput] = field(default_factory=list)
     #: Messages that were dropped because they were unreadable or not allowed.
     refused: int = 0
 
-    @property
-    def packed_address(self) -> bytes:
-        return pack_ip(self.address[0])
+    def __post_init__(self) -> None:
+        self.name = self.settings.name
+        self.config = self.settings.serf
+        self.tags = dict(self.settings.tags)
+        self.members = MemberTable(recent_intent_timeout_ms=self.config.recent_intent_timeout_ms)
 
     def deliver(self, event: SerfEvent) -> None:
         self.outputs.append(Deliver(event))
+
+    def publish(self, event: MemberEvent | None) -> None:
+        """Deliver a change of a member, if there is one, and record it for the next run."""
+        if event is None:
+            return
+        self.deliver(event)
+        member, snapshot = event.member, self.snapshot
+        if snapshot and event.kind is MemberEventKind.JOIN:
+            snapshot.alive(member.name, format_address((member.address, member.port)), self.now_ms)
+        elif snapshot and event.kind is not MemberEventKind.UPDATE:
+            snapshot.not_alive(member.name, self.now_ms)
 
     def note(self, text: str, *, is_warning: bool = True) -> None:
         self.outputs.append(LogNotice(text, is_warning))
@@ -84,7 +98,3 @@ class SerfContext:
         """Count a dropped message, and log the reason at debug level."""
         self.refused += 1
         self.note(f"message dropped: {problem}", is_warning=False)
-
-    def alive_others(self) -> list[Member]:
-        alive = self.members.having(MemberStatus.ALIVE)
-        return [member for member in alive if member.name != self.name]

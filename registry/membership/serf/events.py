@@ -1,53 +1,64 @@
-"""Detects which user events are new.
+"""User events: sends this member's events to the pool, and delivers each received event once.
 
-Gossip brings each event several times, and push/pull brings it again. An event is identified by its
-Lamport time, name and payload. The buffer is a ring: an event of time t is in slot t mod size. If
-an event is more than one ring behind the clock, it may be a repeat and is dropped.
-
-Source: gossip.md, section 8.4 and 8.6.
+Source: gossip.md, sections 8.4 and 8.6.
 """
 
 from __future__ import annotations
 
-from registry.membership.serf.clocks import LamportClock
-from registry.membership.serf.messages import BufferedEvent, EventSlot
+from collections.abc import Iterable
 
-#: Events with one Lamport time. Usually a few, sent at once by different members; more are dropped.
-EVENTS_PER_SLOT_MAX = 256
+from registry.errors import TooLarge
+from registry.membership.serf.clocks import SeenMessages
+from registry.membership.serf.config import USER_EVENT_BYTES_CEILING
+from registry.membership.serf.context import SerfContext
+from registry.membership.serf.messages import BufferedEvent, EventSlot, UserEventMessage, encode
+from registry.membership.serf.snapshot import EVENT_CLOCK
+from registry.membership.serf.values import UserEvent
+from registry.membership.swim.broadcast import Outbox
 
 
-class EventBuffer:
-    """The events of the last `size` Lamport times."""
+class EventHandling:
+    """Handles received user events, and sends new ones through `outbox`."""
 
-    def __init__(self, size: int) -> None:
-        self._size = size
-        self._slots: dict[int, EventSlot] = {}
-        self.clock = LamportClock()
-        #: Earlier events are ignored: this member joined after them, or its last run had them.
-        self.least_time = 0
+    def __init__(self, context: SerfContext) -> None:
+        #: Whether a join skips the events that happened before it.
+        self.ignores_old = False
+        self._context = context
+        self.outbox = Outbox(context.settings.swim.retransmit_mult)
+        #: An event is identified by its Lamport time, name and payload.
+        self.seen = SeenMessages[BufferedEvent](context.config.event_buffer_size)
 
-    def admit(self, l_time: int, event: BufferedEvent) -> bool:
-        """Advance the clock and store the event. Returns False if it is a repeat or too old."""
-        if (
-            not self.clock.witness(l_time)
-            or l_time < self.least_time
-            or is_behind(l_time, self.clock.time, self._size)
-        ):
+    def fire(self, name: str, payload: bytes, *, coalesce: bool) -> None:
+        """Send an event to all members, including this one. Raises `TooLarge`."""
+        limit = self._context.config.user_event_bytes_max
+        if len(name.encode()) + len(payload) > limit:
+            raise TooLarge(f"user event exceeds configured limit of {limit} bytes before encoding")
+        message = UserEventMessage(self.seen.clock.time, name, payload or None, coalesce)
+        encoded = encode(message)
+        if len(encoded) > min(limit, USER_EVENT_BYTES_CEILING):
+            raise TooLarge(
+                f"encoded user event exceeds configured limit of {limit} bytes after encoding"
+            )
+        self.receive(message)
+        self.outbox.put(encoded)
+
+    def receive(self, message: UserEventMessage) -> bool:
+        """Deliver the event if it is new. Returns whether to gossip it on."""
+        event = BufferedEvent(message.name, message.payload)
+        return self._accept(message.l_time, event, coalesce=message.coalesce)
+
+    def merge(self, slots: Iterable[EventSlot], their_time: int, *, join: bool) -> None:
+        """Deliver the new ones among the events of a push/pull."""
+        if join and self.ignores_old:
+            self.seen.ignore_before(min(their_time, self.seen.clock.time))
+        for slot in slots:
+            for event in slot.events:
+                self._accept(slot.l_time, event, coalesce=False)
+
+    def _accept(self, l_time: int, event: BufferedEvent, *, coalesce: bool) -> bool:
+        if not self.seen.admit(l_time, event):
             return False
-        slot = self._slots.get(l_time % self._size)
-        if slot is None or slot.l_time != l_time:
-            self._slots[l_time % self._size] = EventSlot(l_time, (event,))
-            return True
-        if event in slot.events or len(slot.events) >= EVENTS_PER_SLOT_MAX:
-            return False
-        self._slots[l_time % self._size] = EventSlot(l_time, (*slot.events, event))
+        if snapshot := self._context.snapshot:
+            snapshot.clock(EVENT_CLOCK, l_time, self._context.now_ms)
+        self._context.deliver(UserEvent(l_time, event.name, event.payload or b"", coalesce))
         return True
-
-    def slots(self) -> list[EventSlot]:
-        """The filled slots, oldest first."""
-        return sorted(self._slots.values(), key=lambda slot: slot.l_time)
-
-
-def is_behind(l_time: int, now: int, size: int) -> bool:
-    """Whether `l_time` is at least a whole ring of `size` slots behind `now`."""
-    return now > size and l_time < now - size

@@ -1,61 +1,117 @@
-"""Intents about members that the SWIM layer has not reported yet.
+"""Join and leave intents: a member announces that it joins or leaves, or that another member left.
 
-A join or leave intent may arrive before the alive message of its node. It is kept for a while, and
-decides the first status of the member. Only the newest intent per node counts, join or leave.
+Each intent has a Lamport time, and the latest one counts. If another member sends a false intent
+about this one, this one sends a new join intent with a later time.
 
-Source: gossip.md, section 8.3.
+Source: gossip.md, sections 8.3 and 8.6.
 """
 
 from __future__ import annotations
 
-import enum
-from dataclasses import dataclass
-
-#: Any member can send intents about unknown names. Beyond this number the oldest is dropped.
-INTENTS_MAX = 4096
-
-
-class IntentKind(enum.Enum):
-    JOIN = "join"
-    LEAVE = "leave"
+from registry.membership.serf.clocks import LamportClock
+from registry.membership.serf.context import MemberPhase, SerfContext
+from registry.membership.serf.gone_members import GoneMembers
+from registry.membership.serf.messages import JoinIntent, LeaveIntent, State, encode
+from registry.membership.swim.broadcast import Broadcast, Outbox
+from registry.values.members import MemberStatus
 
 
-@dataclass(slots=True, frozen=True)
-class Intent:
-    kind: IntentKind
-    l_time: int
-    heard_at_ms: int
+class IntentHandling:
+    """Handles received intents, and sends this member's intents through `outbox`."""
 
+    def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
+        self.clock = LamportClock()
+        self.outbox = Outbox(context.settings.swim.retransmit_mult)
+        self._context = context
+        self._gone = gone
 
-class RecentIntents:
-    """Keeps the newest intent per unknown node for `keep_ms`."""
+    # Received intents.
 
-    def __init__(self, keep_ms: int) -> None:
-        self._keep_ms = keep_ms
-        self._intents: dict[str, Intent] = {}
-
-    def __len__(self) -> int:
-        return len(self._intents)
-
-    def remember(self, kind: IntentKind, node: str, l_time: int, now_ms: int) -> bool:
-        """Store the intent if it is newer than the stored one. Only then is it gossiped on."""
-        kept = self._intents.get(node)
-        if kept is not None and l_time <= kept.l_time:
+    def receive_join(self, name: str, l_time: int) -> bool:
+        """Handle a join intent. Returns whether to gossip it on."""
+        if not self.clock.witness(l_time):
             return False
-        self._intents.pop(node, None)  # keeps the dict in order of arrival
-        if len(self._intents) >= INTENTS_MAX:
-            del self._intents[next(iter(self._intents))]
-        self._intents[node] = Intent(kind, l_time, now_ms)
-        return True
+        return self._context.members.join_intent(name, l_time, self._context.now_ms).gossip_on
 
-    def get(self, node: str) -> Intent | None:
-        return self._intents.get(node)
+    def receive_leave(
+        self, name: str, l_time: int, *, prune: bool = False, is_guess: bool = False
+    ) -> bool:
+        """Handle a leave intent (see `MemberTable`). Returns whether to gossip it on."""
+        if not self.clock.witness(l_time):
+            return False
+        context = self._context
+        if self.is_about_us(name):
+            if name in context.members and not context.members.is_stale(name, l_time):
+                self.announce_join()  # a join intent with a later time overrides the leave
+            return False
+        verdict = context.members.leave_intent(
+            name, l_time, context.now_ms, prune=prune, is_guess=is_guess
+        )
+        context.publish(verdict.event)
+        if verdict.prune:
+            self._gone.prune(name)
+        return verdict.gossip_on
 
-    def expire(self, now_ms: int) -> None:
-        stale = [
-            node
-            for node, intent in self._intents.items()
-            if now_ms - intent.heard_at_ms > self._keep_ms
-        ]
-        for node in stale:
-            del self._intents[node]
+    def is_about_us(self, name: str) -> bool:
+        """Whether `name` is this member, and it is not leaving."""
+        return name == self._context.name and self._context.phase is MemberPhase.ALIVE
+
+    # This member's intents.
+
+    def announce_join(self) -> None:
+        """Tell all members that this member is in the pool. Call it after a successful join."""
+        name, l_time = self._context.name, self.clock.time
+        self.receive_join(name, l_time)
+        self.outbox.put(encode(JoinIntent(l_time, name)))
+
+    def announce_leave(self) -> Broadcast | None:
+        """Tell all members that this member leaves. Returns None if gossip has no receiver."""
+        # This time is later than every status time that we published, as the clock witnessed each.
+        name, l_time = self._context.name, self.clock.take()
+        self.receive_leave(name, l_time)
+        if not self._context.lower.has_hearers:
+            return None
+        # Members that seem dead get the intent too: perhaps this member was too slow to hear them.
+        # Without the intent they would soon declare it failed.
+        return self.outbox.put(encode(LeaveIntent(l_time, name)))
+
+    def force_leave(self, name: str, *, prune: bool = False) -> None:
+        """Declare that another member has left. If it is alive, it refutes that."""
+        l_time = self.clock.take()
+        self.receive_leave(name, l_time, prune=prune)
+        self.outbox.put(encode(LeaveIntent(l_time, name, prune)))
+
+    # The intents in a push/pull.
+
+    def merge(self, state: State) -> None:
+        left = frozenset(state.left_members)
+        for name in state.left_members:
+            self._merge_leave(name, state.status_times.get(name, 0))
+        for name, l_time in state.status_times.items():
+            if name not in left:
+                self._merge_join(name, l_time)
+
+    def _merge_leave(self, name: str, status_time: int) -> None:
+        """The sender believes that a member has left.
+
+        The state does not have the time of the leave, which must be later than the status time. If
+        the member is alive here, it was forced to leave, and perhaps the intent did not reach it.
+        Merged states are not gossiped on, so we send it the intent and it refutes. Otherwise it
+        would stay "leaving" here. (Section 8.6 does not have this; others see a normal intent.)
+        """
+        l_time = status_time + 1
+        before = self._context.members.get(name)
+        self.receive_leave(name, l_time, is_guess=True)
+        after = self._context.members.get(name)
+        if before and after and before.status is not after.status is MemberStatus.LEAVING:
+            intent = encode(LeaveIntent(l_time, name, False))
+            self._context.lower.send_user((after.address, after.port), intent)
+
+    def _merge_join(self, name: str, l_time: int) -> None:
+        """The sender has accepted an intent with this time about a member that has not left."""
+        if self.is_about_us(name) and not self._context.members.is_stale(name, l_time):
+            # Not an intent of this run: it is from an earlier run, or another member forced us out.
+            self.clock.witness(l_time)
+            self.announce_join()
+        else:
+            self.receive_join(name, l_time)

@@ -9,13 +9,11 @@ Source: gossip.md, sections 5.8 and 8.3.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
 
 from registry.membership.serf.context import MemberPhase, SerfContext
-from registry.membership.serf.intent_handling import IntentHandling
-from registry.membership.serf.journal import Journal
+from registry.membership.serf.intents import IntentHandling
 from registry.membership.serf.values import Left
-from registry.membership.swim.broadcast import Outgoing
+from registry.membership.swim.broadcast import Broadcast
 
 
 class LeaveStep(enum.Enum):
@@ -27,64 +25,57 @@ class LeaveStep(enum.Enum):
     PROPAGATE = "propagate"
 
 
-@dataclass(slots=True)
-class LeaveProgress:
-    step: LeaveStep
-    deadline_ms: int
-
-
 class Leaving:
     """Runs the steps. `SerfContext.phase` shows the other parts how far the leave is."""
 
-    def __init__(self, context: SerfContext, intents: IntentHandling, journal: Journal) -> None:
+    def __init__(self, context: SerfContext, intents: IntentHandling) -> None:
+        #: The pool does not list this member. Another node may have its name there.
+        self.is_refused = False
         self._context = context
         self._intents = intents
-        self._journal = journal
-        self._progress: LeaveProgress | None = None
-        self._intent_sent: Outgoing | None = None
+        self._step: LeaveStep | None = None
+        self._deadline_ms = 0
+        self._intent: Broadcast | None = None
 
-    def begin(self, *, silently: bool) -> None:
-        """Start to leave, unless it has started already. With `silently`, send no message."""
-        if self._context.phase is not MemberPhase.ALIVE:
+    def begin(self) -> None:
+        """Start to leave, unless it has started already. The output `Left` marks the end."""
+        context = self._context
+        if context.phase is not MemberPhase.ALIVE:
             return
-        self._context.phase = MemberPhase.LEAVING
-        self._journal.record_leave()
-        if silently:
+        context.phase = MemberPhase.LEAVING
+        if context.snapshot:
+            context.snapshot.leave(context.now_ms)
+        if self.is_refused:
+            # An intent carries only a name: it would remove another node that has our name (15.14).
             self._end()
             return
-        self._intent_sent = self._intents.announce_leave()
-        self._begin_step(LeaveStep.INTENT, self._context.config.broadcast_timeout_ms)
+        self._intent = self._intents.announce_leave()
+        self._begin_step(LeaveStep.INTENT, context.config.broadcast_timeout_ms)
         self.advance()
 
     def swim_left(self) -> None:
         """Go on: the SWIM layer has sent its announcement, or has no node to send it to."""
-        if self._progress is not None and self._progress.step is LeaveStep.DEAD:
-            delay_ms = self._context.config.leave_propagate_delay_ms
-            self._begin_step(LeaveStep.PROPAGATE, delay_ms)
+        if self._step is LeaveStep.DEAD:
+            self._begin_step(LeaveStep.PROPAGATE, self._context.config.leave_propagate_delay_ms)
 
     def next_deadline_ms(self) -> int | None:
-        return self._progress.deadline_ms if self._progress else None
+        return self._deadline_ms if self._step else None
 
     def advance(self) -> None:
-        if self._progress is None:
-            return
-        step, is_due = self._progress.step, self._context.now_ms >= self._progress.deadline_ms
-        if step is LeaveStep.INTENT and (is_due or self._intent_is_out):
+        is_due = self._context.now_ms >= self._deadline_ms
+        intent_is_out = self._intent is None or self._intent.is_finished
+        if self._step is LeaveStep.INTENT and (is_due or intent_is_out):
             self._begin_step(LeaveStep.DEAD, self._context.config.broadcast_timeout_ms)
             self._context.lower.leave()
-        elif step is LeaveStep.DEAD and is_due:
+        elif self._step is LeaveStep.DEAD and is_due:
             self.swim_left()
-        elif step is LeaveStep.PROPAGATE and is_due:
+        elif self._step is LeaveStep.PROPAGATE and is_due:
             self._end()
 
-    @property
-    def _intent_is_out(self) -> bool:
-        return self._intent_sent is None or self._intent_sent.is_finished
-
     def _begin_step(self, step: LeaveStep, timeout_ms: int) -> None:
-        self._progress = LeaveProgress(step, self._context.now_ms + timeout_ms)
+        self._step, self._deadline_ms = step, self._context.now_ms + timeout_ms
 
     def _end(self) -> None:
-        self._progress = None
+        self._step = None
         self._context.phase = MemberPhase.LEFT
         self._context.outputs.append(Left())

@@ -15,16 +15,84 @@ The methods change the table and return the event to publish. Source: gossip.md,
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 import msgspec
 
-from registry.membership.serf.intents import IntentKind, RecentIntents
+from registry.errors import RemoteProtocolError
+from registry.membership.serf.messages import decode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind
+from registry.membership.swim.wire import NodeState, SwimNode
 from registry.values.members import Member, MemberStatus
 
-_GONE = (MemberStatus.LEFT, MemberStatus.FAILED)
+#: Any member can send intents about unknown names. Beyond this number the oldest is dropped.
+INTENTS_MAX = 4096
+
+#: The status of a node in the merge rules. In the member table, intents decide the status.
+_STATUSES = {
+    NodeState.ALIVE: MemberStatus.ALIVE,
+    NodeState.SUSPECT: MemberStatus.ALIVE,
+    NodeState.DEAD: MemberStatus.FAILED,
+    NodeState.LEFT: MemberStatus.LEFT,
+}
+
+
+def member_of(node: SwimNode) -> Member:
+    """Return the node as a member with its tags. Unreadable tags are left out."""
+    try:
+        tags = decode_tags(node.meta)
+    except RemoteProtocolError:
+        tags = {}
+    versions = msgspec.structs.asdict(node.versions)
+    return Member(node.name, *node.address, tags, _STATUSES[node.state], **versions)
+
+
+class IntentKind(enum.Enum):
+    JOIN = "join"
+    LEAVE = "leave"
+
+
+@dataclass(slots=True, frozen=True)
+class Intent:
+    kind: IntentKind
+    l_time: int
+    heard_at_ms: int
+
+
+class RecentIntents:
+    """Intents about members that the SWIM layer has not reported yet.
+
+    An intent may arrive before the alive message of its node. It is kept for `keep_ms`, and decides
+    the first status of the member. Only the newest intent per node counts, join or leave.
+    """
+
+    def __init__(self, keep_ms: int) -> None:
+        self._keep_ms = keep_ms
+        self._intents: dict[str, Intent] = {}
+
+    def __len__(self) -> int:
+        return len(self._intents)
+
+    def remember(self, kind: IntentKind, node: str, l_time: int, now_ms: int) -> bool:
+        """Store the intent if it is newer than the stored one. Only then is it gossiped on."""
+        kept = self._intents.get(node)
+        if kept is not None and l_time <= kept.l_time:
+            return False
+        self._intents.pop(node, None)  # keeps the dict in order of arrival
+        if len(self._intents) >= INTENTS_MAX:
+            del self._intents[next(iter(self._intents))]
+        self._intents[node] = Intent(kind, l_time, now_ms)
+        return True
+
+    def get(self, node: str) -> Intent | None:
+        return self._intents.get(node)
+
+    def expire(self, now_ms: int) -> None:
+        for node, intent in list(self._intents.items()):
+            if now_ms - intent.heard_at_ms > self._keep_ms:
+                del self._intents[node]
 
 
 @dataclass(slots=True)
@@ -171,6 +239,6 @@ class MemberTable:
         return [
             name
             for name, entry in self._entries.items()
-            if entry.member.status in _GONE
+            if entry.member.status in keep_ms
             and now_ms - entry.gone_at_ms > keep_ms[entry.member.status]
         ]

@@ -1,28 +1,64 @@
-"""Queries: questions that are gossiped to all members and answered directly to the asker.
+"""Both sides of queries: asks the pool, and answers the queries that the pool sends.
 
-`QueryBuffer` recognizes repeated queries by their id. `OpenQuery` is the asker's side: it accepts
-one acknowledgement and one answer from each node, until the deadline.
+    ask ─> gossip ─> each member: filters match? ─> ack, and the handler's answer, to the asker
+                                                    └─ with a relay factor also through others
 
-Source: gossip.md, section 8.5.
+Internal queries (`_serf_…`) are answered here and never shown to the application. The asker answers
+its own queries too, over the network like all other members.
+
+Source: gossip.md, sections 8.5, 8.7 and 10.
 """
 
 from __future__ import annotations
 
 import enum
 import math
+from dataclasses import dataclass, field
 
-from registry.membership.serf.clocks import LamportClock
-from registry.membership.serf.events import is_behind
+import msgspec
+
+from registry.errors import LocalProtocolError, TimedOut, TooLarge
+from registry.membership.addresses import pack_ip, unpack_ip
+from registry.membership.serf import conflict, key_queries
+from registry.membership.serf.clocks import SeenMessages
+from registry.membership.serf.context import SerfContext
+from registry.membership.serf.filters import Filter, all_match, encode_filter
+from registry.membership.serf.messages import (
+    ConflictResponse,
+    KeyResponse,
+    QueryMessage,
+    QueryResponse,
+    RelayMessage,
+    RelayTarget,
+    encode,
+    encode_unknown_member,
+)
+from registry.membership.serf.values import (
+    NameLost,
+    PersistKeyring,
+    QueryAnswer,
+    QueryClosed,
+    QueryEvent,
+)
+from registry.membership.swim.broadcast import Outbox
+from registry.values.members import MemberStatus
 
 #: The names of internal queries begin with this. The application never sees these queries.
 INTERNAL_PREFIX = "_serf_"
-
-#: Ids to remember for one Lamport time; more queries with that time are dropped.
-IDS_PER_SLOT_MAX = 256
+PING = "_serf_ping"
 
 #: The default timeout of a query is this many gossip intervals, times the number of digits of the
 #: pool's size.
 TIMEOUT_MULT = 16
+
+#: The longest timeout of a query. A longer one in the query is cut to this.
+TIMEOUT_MS_MAX = 3_600_000
+
+#: Members with at least this maximum protocol version understand relay frames.
+_RELAY_SINCE = 5
+
+#: A payload takes two bytes more than the nil that it replaces.
+_RAW_HEADER_BYTES = 2
 
 
 class QueryFlag(enum.IntFlag):
@@ -32,52 +68,239 @@ class QueryFlag(enum.IntFlag):
     NO_BROADCAST = 2
 
 
-class QueryBuffer:
-    """Ids of the queries of the last `size` Lamport times."""
-
-    def __init__(self, size: int) -> None:
-        self._size = size
-        self._slots: dict[int, tuple[int, set[int]]] = {}
-        self.clock = LamportClock()
-        self.least_time = 0
-
-    def admit(self, l_time: int, query_id: int) -> bool:
-        """Advance the clock and store the id. Returns False if it is a repeat or too old."""
-        if (
-            not self.clock.witness(l_time)
-            or l_time < self.least_time
-            or is_behind(l_time, self.clock.time, self._size)
-        ):
-            return False
-        at, ids = self._slots.get(l_time % self._size, (None, set()))
-        if at != l_time:
-            self._slots[l_time % self._size] = (l_time, {query_id})
-            return True
-        if query_id in ids or len(ids) >= IDS_PER_SLOT_MAX:
-            return False
-        ids.add(query_id)
-        return True
-
-
-class OpenQuery:
-    """A query of this member that still accepts acknowledgements and answers."""
-
-    def __init__(self, l_time: int, query_id: int, deadline_ms: int) -> None:
-        self.l_time = l_time
-        self.query_id = query_id
-        self.deadline_ms = deadline_ms
-        self._acknowledged: set[str] = set()
-        self._answered: set[str] = set()
-
-    def is_first(self, node: str, *, is_ack: bool) -> bool:
-        """Whether this is the node's first acknowledgement, or answer. Relays bring copies."""
-        seen = self._acknowledged if is_ack else self._answered
-        if node in seen:
-            return False
-        seen.add(node)
-        return True
-
-
 def default_timeout_ms(gossip_interval_ms: int, member_count: int) -> int:
     """Long enough for gossip to reach `member_count` members, and for their answers."""
     return gossip_interval_ms * TIMEOUT_MULT * math.ceil(math.log10(member_count + 1))
+
+
+class NewQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """A query from the application. A timeout of 0 means the pool's default."""
+
+    name: str
+    payload: bytes = b""
+    filters: tuple[Filter, ...] = ()
+    timeout_ms: int = 0
+    wants_acks: bool = False
+    relay_factor: int = 0
+
+
+@dataclass(slots=True)
+class OpenQuery:
+    """A query of this member that still accepts acknowledgements and answers."""
+
+    l_time: int
+    query_id: int
+    deadline_ms: int
+    #: If the query is about our name, the vote gets the answers instead of the application.
+    vote: conflict.Vote | None = None
+    _seen: set[tuple[str, bool]] = field(default_factory=set)
+
+    def is_first(self, node: str, *, is_ack: bool) -> bool:
+        """Whether this is the node's first acknowledgement, or answer. Relays bring copies."""
+        is_first = (node, is_ack) not in self._seen
+        self._seen.add((node, is_ack))
+        return is_first
+
+
+class QueryHandling:
+    def __init__(self, context: SerfContext) -> None:
+        self._context = context
+        self.outbox = Outbox(context.settings.swim.retransmit_mult)
+        self.seen = SeenMessages[int](context.config.query_buffer_size)  # their ids
+        self._open: dict[int, OpenQuery] = {}
+        self._answerable: dict[tuple[int, int], int] = {}  # (time, id) -> deadline
+        self._persisting: dict[int, QueryEvent] = {}  # key queries that wait for the keyring file
+        self._tokens = 0
+        #: The latest Lamport time of an accepted query.
+        self.newest_time = 0
+
+    # Asking.
+
+    def ask(self, question: NewQuery) -> int:
+        """Query all members. Returns the id that the answers will carry. Raises `TooLarge`."""
+        context = self._context
+        count = len(context.members.having(MemberStatus.ALIVE))
+        interval_ms = context.settings.swim.gossip_interval_ms
+        timeout_ms = question.timeout_ms or default_timeout_ms(interval_ms, count)
+        query = QueryMessage(
+            l_time=self.seen.clock.time,
+            query_id=self._new_id(),
+            address=pack_ip(context.address[0]),
+            port=context.address[1],
+            source=context.name,
+            filters=tuple(encode_filter(filter_) for filter_ in question.filters),
+            flags=QueryFlag.ACK if question.wants_acks else 0,
+            relay_factor=question.relay_factor,
+            timeout_ns=timeout_ms * 1_000_000,
+            name=question.name,
+            payload=question.payload or None,
+        )
+        encoded = encode(query)
+        if len(encoded) > context.config.query_bytes_max:
+            raise TooLarge(f"query exceeds limit of {context.config.query_bytes_max} bytes")
+        deadline_ms = context.now_ms + timeout_ms
+        self._open[query.query_id] = OpenQuery(query.l_time, query.query_id, deadline_ms)
+        self.receive(query)
+        self.outbox.put(encoded)
+        return query.query_id
+
+    def _new_id(self) -> int:
+        while (query_id := self._context.rng.getrandbits(31)) in self._open:
+            continue
+        return query_id
+
+    def close(self, query_id: int) -> None:
+        """Accept no more answers to the query."""
+        self._open.pop(query_id, None)
+
+    def receive_response(self, response: QueryResponse) -> None:
+        """Handle a response. It is dropped if no open query matches."""
+        query = self._open.get(response.query_id)
+        if query is None or query.l_time != response.l_time:
+            return
+        is_ack = bool(response.flags & QueryFlag.ACK)
+        if not query.is_first(response.node, is_ack=is_ack):
+            return
+        payload = response.payload or b""
+        if query.vote is not None:
+            query.vote.count(payload)
+        else:
+            answer = QueryAnswer(query.query_id, response.node, payload, is_ack)
+            self._context.outputs.append(answer)
+
+    def start_name_vote(self) -> None:
+        """Start a vote on our name, unless one is running."""
+        if not any(query.vote for query in self._open.values()):
+            host, port = self._context.address
+            query_id = self.ask(NewQuery(name=conflict.QUERY, payload=self._context.name.encode()))
+            self._open[query_id].vote = conflict.Vote(pack_ip(host), port)
+
+    # Answering.
+
+    def receive(self, query: QueryMessage) -> bool:
+        """Answer the query if its filters match. Returns whether to gossip it on."""
+        if not self.seen.admit(query.l_time, query.query_id):
+            return False
+        self.newest_time = max(self.newest_time, query.l_time)
+        context = self._context
+        if all_match(query.filters, context.name, context.tags, context.settings.compile_pattern):
+            self._accept(query)
+        return not query.flags & QueryFlag.NO_BROADCAST
+
+    def _accept(self, query: QueryMessage) -> None:
+        timeout_ms = min(max(query.timeout_ns // 1_000_000, 0), TIMEOUT_MS_MAX)
+        event = QueryEvent(
+            l_time=query.l_time,
+            query_id=query.query_id,
+            name=query.name,
+            payload=query.payload or b"",
+            source=query.source,
+            deadline_ms=self._context.now_ms + timeout_ms,
+            reply_to=(unpack_ip(query.address), query.port),
+            relay_factor=query.relay_factor,
+        )
+        if query.flags & QueryFlag.ACK:
+            self._send(event, QueryFlag.ACK, None)
+        self._answerable[query.l_time, query.query_id] = event.deadline_ms
+        if query.name.startswith(INTERNAL_PREFIX):
+            self._answer_internal(event)
+        else:
+            self._context.deliver(event)
+
+    def respond(self, event: QueryEvent, payload: bytes) -> None:
+        """Answer a query. Raises `TooLarge`, `TimedOut`, and `LocalProtocolError` a second time."""
+        if self._context.now_ms > event.deadline_ms:
+            raise TimedOut("response is past the deadline")
+        if (event.l_time, event.query_id) not in self._answerable:
+            raise LocalProtocolError("response already sent")
+        self._send(event, 0, payload or None)
+        del self._answerable[event.l_time, event.query_id]
+
+    def _send(self, event: QueryEvent, flags: int, payload: bytes | None) -> None:
+        context = self._context
+        response = QueryResponse(event.l_time, event.query_id, context.name, flags, payload)
+        encoded = encode(response)
+        limit = context.config.response_bytes_max
+        if len(encoded) > limit:
+            raise TooLarge(f"response exceeds limit of {limit} bytes")
+        context.lower.send_user(event.reply_to, encoded)
+        if event.relay_factor > 0 and len(context.members) > event.relay_factor:
+            self._relay(event, encoded)
+
+    def _relay(self, event: QueryEvent, inner: bytes) -> None:
+        context = self._context
+        host, port = event.reply_to
+        frame = encode(RelayMessage(RelayTarget(pack_ip(host), port), event.source, inner))
+        if len(frame) > context.config.response_bytes_max:
+            context.note(f"an answer is too long to be relayed: query={event.name}")
+            return
+        alive = context.members.having(MemberStatus.ALIVE)
+        fit = [m for m in alive if m.name != context.name and m.protocol_max >= _RELAY_SINCE]
+        for member in context.rng.sample(fit, min(event.relay_factor, len(fit))):
+            context.lower.send_user((member.address, member.port), frame)
+
+    # Internal queries.
+
+    def _answer_internal(self, event: QueryEvent) -> None:
+        if event.name in key_queries.NAMES.values():
+            self._answer_key_query(event)
+        elif event.name == conflict.QUERY:
+            self._answer_conflict(event)
+        elif event.name != PING:  # a ping is answered by its acknowledgement
+            self._context.note(f"unknown internal query: {event.name}")
+
+    def _answer_conflict(self, event: QueryEvent) -> None:
+        name = event.payload.decode(errors="replace")
+        if name == self._context.name:
+            return  # a party to the conflict does not vote
+        member = self._context.members.get(name)
+        if member is None:
+            self._send(event, 0, encode_unknown_member())
+        else:
+            self._send(event, 0, encode(ConflictResponse(member, pack_ip(member.address))))
+
+    def _answer_key_query(self, event: QueryEvent) -> None:
+        ring = self._context.ring
+        response = key_queries.execute(event.name, event.payload, ring)
+        changed = response.result and event.name != key_queries.LIST
+        if ring is None or not changed or self._context.settings.keyring_file is None:
+            self._answer_keys(event, response)
+        else:
+            self._tokens += 1
+            self._persisting[self._tokens] = event
+            self._context.outputs.append(PersistKeyring(self._tokens, tuple(ring.keys)))
+
+    def keyring_persisted(self, token: int, error: str | None) -> None:
+        """Answer a key query after the keyring was saved, or could not be saved."""
+        response = KeyResponse(result=not error, message=error or "")
+        self._answer_keys(self._persisting.pop(token), response)
+
+    def _answer_keys(self, event: QueryEvent, response: KeyResponse) -> None:
+        own = len(encode(QueryResponse(event.l_time, event.query_id, self._context.name)))
+        room = self._context.config.response_bytes_max - own - _RAW_HEADER_BYTES
+        self._send(event, 0, key_queries.encode_truncated(response, room))
+
+    # Time.
+
+    def next_deadline_ms(self) -> int | None:
+        return min((query.deadline_ms for query in self._open.values()), default=None)
+
+    def advance(self) -> None:
+        now_ms = self._context.now_ms
+        for query in [q for q in self._open.values() if q.deadline_ms <= now_ms]:
+            del self._open[query.query_id]
+            if query.vote is not None:
+                self._count_votes(query.vote)
+            else:
+                self._context.outputs.append(QueryClosed(query.query_id))
+        for key in [key for key, at in self._answerable.items() if at < now_ms]:
+            del self._answerable[key]
+
+    def _count_votes(self, vote: conflict.Vote) -> None:
+        if vote.is_won:
+            self._context.note(
+                f"majority in name conflict resolution: matching={vote.matching}"
+                f" answers={vote.answers}"
+            )
+        else:
+            self._context.outputs.append(NameLost(vote.matching, vote.answers))

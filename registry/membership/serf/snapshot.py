@@ -14,7 +14,7 @@ Source: gossip.md, section 11.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -26,27 +26,21 @@ FLUSH_INTERVAL_MS = 500
 COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE = 128 * 1024, 256
 
 
+#: The names of the three Lamport clocks in the file.
+CLOCKS = MEMBER_CLOCK, EVENT_CLOCK, QUERY_CLOCK = "clock", "event-clock", "query-clock"
+
+
 @dataclass(slots=True)
 class SnapshotState:
     """The result of all lines of a snapshot. A clock of 0 is unknown."""
 
     alive: dict[str, str] = field(default_factory=dict)  # name -> "ip:port"
-    clock: int = 0
-    event_clock: int = 0
-    query_clock: int = 0
-
-    def clear(self) -> None:
-        self.alive.clear()
-        self.clock = self.event_clock = self.query_clock = 0
+    clocks: dict[str, int] = field(default_factory=lambda: dict.fromkeys(CLOCKS, 0))
 
     def lines(self) -> list[str]:
         """Return the shortest snapshot with this state."""
-        return [
-            *(f"alive: {name} {address}" for name, address in self.alive.items()),
-            f"clock: {self.clock}",
-            f"event-clock: {self.event_clock}",
-            f"query-clock: {self.query_clock}",
-        ]
+        alive = [f"alive: {name} {address}" for name, address in self.alive.items()]
+        return alive + [f"{clock}: {time}" for clock, time in self.clocks.items()]
 
 
 class SnapshotWrite(msgspec.Struct, frozen=True):
@@ -64,58 +58,24 @@ def replay(
     state, strange = SnapshotState(), []
     for line in lines:
         kind, _, rest = line.rstrip("\n").partition(" ")
-        if kind == "leave" and not rest:
+        # A name may contain spaces, an address cannot: split at the last space.
+        name, _, address = rest.rpartition(" ")
+        if kind == "alive:" and name:
+            state.alive[name] = address
+        elif kind == "not-alive:":
+            state.alive.pop(rest, None)
+        elif kind.endswith(":") and kind[:-1] in CLOCKS and _is_time(rest):
+            state.clocks[kind[:-1]] = int(rest)
+        elif kind == "leave" and not rest:
             if not rejoin_after_leave:
-                state.clear()
-        elif kind.startswith("#") or kind in ("", "coordinate:"):
-            continue
-        elif kind not in _REPLAY or not _REPLAY[kind](state, rest):
+                state = SnapshotState()
+        elif not kind.startswith("#") and kind not in ("", "coordinate:"):
             strange.append(line.rstrip("\n"))
     return state, strange
 
 
-def _alive(state: SnapshotState, rest: str) -> bool:
-    # A name may contain spaces, an address cannot: split at the last space.
-    name, _, address = rest.rpartition(" ")
-    if name:
-        state.alive[name] = address
-    return bool(name)
-
-
-def _not_alive(state: SnapshotState, rest: str) -> bool:
-    state.alive.pop(rest, None)
-    return True
-
-
-def _clock(state: SnapshotState, rest: str) -> bool:
-    if valid := _is_time(rest):
-        state.clock = int(rest)
-    return valid
-
-
-def _event_clock(state: SnapshotState, rest: str) -> bool:
-    if valid := _is_time(rest):
-        state.event_clock = int(rest)
-    return valid
-
-
-def _query_clock(state: SnapshotState, rest: str) -> bool:
-    if valid := _is_time(rest):
-        state.query_clock = int(rest)
-    return valid
-
-
 def _is_time(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) <= 19
-
-
-_REPLAY: dict[str, Callable[[SnapshotState, str], bool]] = {
-    "alive:": _alive,
-    "not-alive:": _not_alive,
-    "clock:": _clock,
-    "event-clock:": _event_clock,
-    "query-clock:": _query_clock,
-}
 
 
 class SnapshotLog:
@@ -125,42 +85,28 @@ class SnapshotLog:
     """
 
     def __init__(self, state: SnapshotState, size_bytes: int, *, rejoin_after_leave: bool) -> None:
-        self._state = state
+        self.state = state
         self._size_bytes = size_bytes
         self._rejoin_after_leave = rejoin_after_leave
         self._lines: list[str] = []
-        self._flush_at_ms: int | None = None
+        #: When `take_write` will have lines to write, or None if there are none.
+        self.next_deadline_ms: int | None = None
         self._left = False
-
-    @property
-    def next_deadline_ms(self) -> int | None:
-        """Return when `take_write` will have lines to write, or None if there are none."""
-        return self._flush_at_ms
 
     def alive(self, name: str, address: str, now_ms: int) -> None:
         if not self._left and name.isprintable():  # a line feed in a name would forge a line
-            self._state.alive[name] = address
+            self.state.alive[name] = address
             self._add(f"alive: {name} {address}", now_ms)
 
     def not_alive(self, name: str, now_ms: int) -> None:
-        if not self._left and self._state.alive.pop(name, None) is not None:
+        if not self._left and self.state.alive.pop(name, None) is not None:
             self._add(f"not-alive: {name}", now_ms)
 
-    def clock(self, time: int, now_ms: int) -> None:
-        """Record the member clock, the only fact that is still recorded after a leave."""
-        if time > self._state.clock:
-            self._state.clock = time
-            self._add(f"clock: {time}", now_ms)
-
-    def event_clock(self, time: int, now_ms: int) -> None:
-        if not self._left and time > self._state.event_clock:
-            self._state.event_clock = time
-            self._add(f"event-clock: {time}", now_ms)
-
-    def query_clock(self, time: int, now_ms: int) -> None:
-        if not self._left and time > self._state.query_clock:
-            self._state.query_clock = time
-            self._add(f"query-clock: {time}", now_ms)
+    def clock(self, name: str, time: int, now_ms: int) -> None:
+        """Record a clock. The member clock is the only fact that is recorded after a leave."""
+        if time > self.state.clocks[name] and (name == MEMBER_CLOCK or not self._left):
+            self.state.clocks[name] = time
+            self._add(f"{name}: {time}", now_ms)
 
     def leave(self, now_ms: int) -> None:
         """Record that this agent leaves on purpose, so that its next start does not rejoin."""
@@ -168,32 +114,29 @@ class SnapshotLog:
             return
         self._left = True
         if not self._rejoin_after_leave:
-            self._state.clear()
+            self.state = SnapshotState()
         self._lines.append("leave")
-        self._flush_at_ms = now_ms
+        self.next_deadline_ms = now_ms
 
     def take_write(self, now_ms: int) -> SnapshotWrite | None:
         """Return the write that is due, or None."""
-        if self._flush_at_ms is None or now_ms < self._flush_at_ms:
+        if self.next_deadline_ms is None or now_ms < self.next_deadline_ms:
             return None
-        self._flush_at_ms = None
+        self.next_deadline_ms = None
         lines, self._lines = self._lines, []
         text = _text(lines)
         self._size_bytes += len(text.encode())
-        if self._left or self._size_bytes <= self._size_bytes_max:
+        bytes_max = max(COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE * len(self.state.alive))
+        if self._left or self._size_bytes <= bytes_max:
             return SnapshotWrite(text, sync="leave" in lines)
-        text = _text(self._state.lines())
+        text = _text(self.state.lines())
         self._size_bytes = len(text.encode())
         return SnapshotWrite(text, replace=True, sync=True)
 
-    @property
-    def _size_bytes_max(self) -> int:
-        return max(COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE * len(self._state.alive))
-
     def _add(self, line: str, now_ms: int) -> None:
         self._lines.append(line)
-        if self._flush_at_ms is None:
-            self._flush_at_ms = now_ms + FLUSH_INTERVAL_MS
+        if self.next_deadline_ms is None:
+            self.next_deadline_ms = now_ms + FLUSH_INTERVAL_MS
 
 
 def _text(lines: list[str]) -> str:

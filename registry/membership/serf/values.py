@@ -32,7 +32,7 @@ class UserEvent(msgspec.Struct, frozen=True):
 
 
 class QueryEvent(msgspec.Struct, frozen=True):
-    """A received query. Answer it with `SerfCore.respond`, once and before the deadline."""
+    """A received query. Answer it with `QueryHandling.respond`, once and before the deadline."""
 
     l_time: int
     query_id: int
@@ -69,7 +69,7 @@ class QueryClosed(msgspec.Struct, frozen=True):
 
 
 class PersistKeyring(msgspec.Struct, frozen=True):
-    """The keyring has changed: save it, then call `SerfCore.keyring_persisted` with `token`."""
+    """Save the changed keyring, then call `QueryHandling.keyring_persisted` with `token`."""
 
     token: int
     keys: tuple[bytes, ...]

@@ -8,24 +8,11 @@ The cores (`swim.core`, `serf.core`) make all decisions. This package does what 
 name resolution, and the keyring and snapshot files. Each runs in its own task or thread, so that
 the loop never waits for it.
 
-    pool           GossipPool: connects the parts, and is the interface for the rest of the agent
-    startup        creates the cores from the settings and the files
-    live_core      gives tasks and callers access to the cores, with the current time
-    loop           collects input, then steps once
-    effects        passes each output of the cores to the part that performs it
-    tasks          the tasks that run beside the loop and end with it
-    sockets        UDP and TCP on one port
-    networks       the networks from which packets and streams are accepted
-    streams        TCP, both ways
-    dialling       sends one message by TCP and reads the reply; resolves addresses
-    files          writes keyring and snapshot in a separate thread
-    keyring_file, snapshot_file   the formats of these files
-    joins          joins the pool through given or remembered addresses
-    answers        this member's queries, and the callers that wait for answers
-    delivery       logs events and passes them to the listeners
-    listeners      the listeners, each with a queue
+    pool        GossipPool: the loop, and the interface for the rest of the agent
+    live_core   creates the cores, and gives tasks and callers access to them with the current time
+    sockets     UDP and TCP on one port
+    streams     TCP, both ways
+    files       reads and writes keyring and snapshot in a separate thread
+    joins       joins the pool through given or remembered addresses
+    listeners   the listeners of events, each with a queue
 """
-
-from registry.membership.shell.pool import GossipPool
-
-__all__ = ["GossipPool"]

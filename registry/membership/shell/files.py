@@ -1,69 +1,164 @@
-"""The keyring and snapshot files, read and written in a separate thread."""
+"""The files of a pool, read and written in a separate thread.
+
+The keyring is a JSON list of base64 keys, primary first, and only its owner can read it (gossip.md,
+section 10). `registry.membership.serf.snapshot` describes the snapshot.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
+import os
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from registry.membership.serf.snapshot import SnapshotWrite
+from registry.errors import ConfigError, Rejected
+from registry.membership.serf.snapshot import SnapshotLog, SnapshotState, SnapshotWrite, replay
 from registry.membership.serf.values import PersistKeyring
 from registry.membership.settings import PoolSettings
-from registry.membership.shell import keyring_file, snapshot_file, startup
 from registry.membership.shell.live_core import LiveCore
-from registry.membership.shell.tasks import PoolTasks
+from registry.membership.swim.crypto import KEY_SIZES, Keyring
+from registry.private_files import make_private_directory, open_private
 
 
 class PoolFiles:
-    """Performs the writes that the cores request, in order."""
+    """Reads both files at the start, and performs the writes that the cores request, in order."""
 
-    def __init__(
-        self, settings: PoolSettings, live: LiveCore, tasks: PoolTasks, log: logging.Logger
-    ) -> None:
-        self._settings = settings
+    def __init__(self, live: LiveCore) -> None:
         self._live = live
-        self._tasks = tasks
-        self._log = log
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="gossip-disk")
-        self._snapshot_writes: asyncio.Queue[SnapshotWrite | None] = asyncio.Queue()
+        #: None ends `run_snapshot_writes`, after the writes before it.
+        self.snapshot_writes: asyncio.Queue[SnapshotWrite | None] = asyncio.Queue()
 
-    async def read(self) -> startup.SavedState:
-        """Read both files. Raises `ConfigError`."""
-        loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._disk, startup.read, self._settings, self._log)
+    async def read(self) -> tuple[Keyring | None, SnapshotLog | None]:
+        """Raises `ConfigError` if a file is unusable."""
+        return await asyncio.wrap_future(self._disk.submit(self._read))
 
-    def persist_keyring(self, output: PersistKeyring) -> None:
-        self._tasks.spawn(self._write_keyring(output))
+    def _read(self) -> tuple[Keyring | None, SnapshotLog | None]:
+        settings, log = self._live.settings, self._live.log
+        ring = open_keyring(settings, log)
+        path, rejoins = settings.snapshot_file, settings.serf.rejoins_after_leave
+        if path is None:
+            return ring, None
+        state, size_bytes, strange = load_snapshot(path, rejoin_after_leave=rejoins)
+        for line in strange:
+            log.warning("unknown line in the snapshot: file=%s line=%r", path, line)
+        return ring, SnapshotLog(state, size_bytes, rejoin_after_leave=rejoins)
 
-    async def _write_keyring(self, output: PersistKeyring) -> None:
-        path = self._settings.keyring_file
+    async def persist_keyring(self, output: PersistKeyring) -> None:
+        path = self._live.settings.keyring_file
         assert path is not None, "without a file the core does not save the keyring"
         error = None
         try:
-            loop = asyncio.get_running_loop()
-            await loop.run_in_executor(self._disk, keyring_file.write, path, output.keys)
+            await asyncio.wrap_future(self._disk.submit(write_keyring, path, output.keys))
         except OSError as problem:
             error = f"the keyring could not be written: {problem}"
-            self._log.error("%s file=%s", error, path)
-        self._live.now().serf.keyring_persisted(output.token, error)
-
-    def write_snapshot(self, output: SnapshotWrite) -> None:
-        self._snapshot_writes.put_nowait(output)
+            self._live.log.error("%s file=%s", error, path)
+        self._live.now().serf.queries.keyring_persisted(output.token, error)
 
     async def run_snapshot_writes(self) -> None:
-        """Perform the requested writes until `end_snapshot_writes` is called."""
-        loop = asyncio.get_running_loop()
-        while (write := await self._snapshot_writes.get()) is not None:
-            path = self._settings.snapshot_file
+        path, log = self._live.settings.snapshot_file, self._live.log
+        while (write := await self.snapshot_writes.get()) is not None:
             assert path is not None, "the core has no snapshot without a file"
             try:
-                await loop.run_in_executor(self._disk, snapshot_file.apply, path, write)
+                await asyncio.wrap_future(self._disk.submit(write_snapshot, path, write))
             except OSError as problem:
-                self._log.error("could not write the snapshot: file=%s reason=%s", path, problem)
-
-    def end_snapshot_writes(self) -> None:
-        """End `run_snapshot_writes` after the writes that were requested before."""
-        self._snapshot_writes.put_nowait(None)
+                log.error("could not write the snapshot: file=%s reason=%s", path, problem)
 
     def close(self) -> None:
         self._disk.shutdown(wait=False)
+
+
+def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
+    """Return the keyring, or None if gossip is not encrypted. Raises `ConfigError`."""
+    path = settings.keyring_file
+    stored = load_keyring(path) if path else ()
+    keys = stored or settings.keys
+    if not keys:
+        return None
+    if any(key not in keys for key in settings.keys):
+        # The pool may have removed the configured key. Back in the ring it would open old traffic.
+        log.warning("the keyring file overrides the configured key: file=%s", path)
+    try:
+        ring = Keyring(keys)
+        if path:
+            make_private_directory(path.parent)  # a copied keyring may be readable by all users
+            if ring.keys != stored:
+                write_keyring(path, ring.keys)
+    except (Rejected, OSError) as problem:
+        where = str(path) if path else None
+        raise ConfigError(f"the gossip keyring: {problem}", file=where) from problem
+    return ring
+
+
+def load_keyring(path: Path) -> tuple[bytes, ...]:
+    """Return the keys in the file, or none if there is no file. Raises `ConfigError`."""
+    try:
+        text = path.read_text()
+    except FileNotFoundError:
+        return ()
+    except (OSError, UnicodeDecodeError) as problem:
+        raise ConfigError(f"the keyring cannot be read: {problem}", file=str(path)) from problem
+    try:
+        keys = json.loads(text)
+    except ValueError as problem:
+        raise ConfigError(f"the keyring is not valid JSON: {problem}", file=str(path)) from problem
+    if not isinstance(keys, list) or not keys or not all(isinstance(key, str) for key in keys):
+        raise ConfigError("the keyring must be a list of base64 keys", file=str(path))
+    return tuple(_decode_key(key, file=str(path)) for key in keys)
+
+
+def _decode_key(text: str, file: str) -> bytes:
+    """Decode a key from base64, as operators write it. Raises `ConfigError`."""
+    try:
+        key = b64decode(text, validate=True)
+    except ValueError as problem:
+        raise ConfigError(f"a gossip key must be base64: {problem}", file=file) from problem
+    if len(key) not in KEY_SIZES:
+        raise ConfigError("a gossip key must be 16, 24 or 32 bytes", file=file)
+    return key
+
+
+def write_keyring(path: Path, keys: Sequence[bytes]) -> None:
+    """Replace the keys in the file. The file is never incomplete or readable by other users."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    temporary = path.with_name(path.name + ".new")
+    temporary.unlink(missing_ok=True)
+    with open(temporary, "x", opener=open_private) as file:
+        json.dump([b64encode(key).decode() for key in keys], file, indent=2)
+        file.write("\n")
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
+
+
+def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotState, int, list[str]]:
+    """Return the state in the file, its size, and its invalid lines.
+
+    Raises `ConfigError` if the file exists but cannot be read.
+    """
+    try:
+        raw = path.read_bytes()
+    except FileNotFoundError:
+        return SnapshotState(), 0, []
+    except OSError as problem:
+        raise ConfigError(f"the snapshot cannot be read: {problem}", file=str(path)) from problem
+    lines = raw.decode(errors="replace").split("\n")
+    state, strange = replay(lines, rejoin_after_leave=rejoin_after_leave)
+    return state, len(raw), strange
+
+
+def write_snapshot(path: Path, write: SnapshotWrite) -> None:
+    """Append to the file, or replace it atomically. Raises `OSError`; the file stays readable."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    target = path.with_name(path.name + ".compact") if write.replace else path
+    with target.open("w" if write.replace else "a") as file:
+        file.write(write.text)
+        if write.sync:
+            file.flush()
+            os.fsync(file.fileno())
+    if write.replace:
+        target.replace(path)

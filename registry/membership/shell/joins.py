@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import logging
+import ipaddress
 import random
+import socket
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from registry.errors import Unavailable
-from registry.membership.addresses import Address, format_address, parse_address
-from registry.membership.interfaces import JoinFinished, JoinUnconfirmed
-from registry.membership.shell.dialling import resolve
+from registry.membership.addresses import Address, parse_address
+from registry.membership.interfaces import JoinFinished
 from registry.membership.shell.live_core import LiveCore
 
 
 class Joins:
     """Runs joins. The core gives each one a token, by which its result finds the caller."""
 
-    def __init__(self, live: LiveCore, log: logging.Logger) -> None:
+    def __init__(self, live: LiveCore) -> None:
         self._live = live
-        self._log = log
         self._joining = 0  # calls of `join` in progress
         self._waiting: dict[int, asyncio.Future[str | None]] = {}
 
@@ -28,35 +28,27 @@ class Joins:
         self._live.raise_if_left()
         core = self._live.now()
         self._joining += 1
-        core.serf.ignore_old_events(ignore=True)
-        reached, errors = 0, []
+        core.serf.events.ignores_old = True
+        results: list[str | None] = []
         try:
             for address in addresses:
-                done, failed = await self._join_host(address, default_port)
-                reached += done
-                errors += failed
+                results += await self._join_host(address, default_port)
         finally:
             self._joining -= 1
-            core.serf.ignore_old_events(ignore=self._joining > 0)
-        if reached == 0 and errors:
-            raise Unavailable("; ".join(errors))
-        if reached > 0:
-            self._live.now().serf.announce_join()
+            core.serf.events.ignores_old = self._joining > 0
+        if reached := results.count(None):
+            self._live.now().serf.intents.announce_join()
+        elif results:
+            raise Unavailable("; ".join(filter(None, results)))
         return reached
 
-    async def _join_host(self, text: str, default_port: int) -> tuple[int, list[str]]:
+    async def _join_host(self, text: str, default_port: int) -> list[str | None]:
+        """Join through each address of a host. Returns the result of each."""
         try:
             found = await resolve(text, default_port)
         except (OSError, ValueError) as problem:
-            return 0, [f"Failed to resolve {text}: {problem}"]
-        reached, errors = 0, []
-        for address in found:
-            error = await self._join_address(address)
-            if error is None:
-                reached += 1
-            else:
-                errors.append(f"Failed to join {address[0]}: {error}")
-        return reached, errors
+            return [f"Failed to resolve {text}: {problem}"]
+        return [await self._join_address(address) for address in found]
 
     async def _join_address(self, address: Address) -> str | None:
         """Join through one address. Returns None, or why it failed."""
@@ -64,7 +56,8 @@ class Joins:
         waiting: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
         self._waiting[token] = waiting
         try:
-            return await waiting
+            error = await waiting
+            return None if error is None else f"Failed to join {address[0]}: {error}"
         finally:
             self._waiting.pop(token, None)
 
@@ -78,24 +71,39 @@ class Joins:
             except ValueError:
                 continue
             if await self._join_address(address) is None:
-                self._log.info("rejoined: peer=%s", text)
+                self._live.log.info("rejoined: peer=%s", text)
                 return
         if known:
-            self._log.warning("rejoin failed: no member of the last run answers")
+            self._live.log.warning("rejoin failed: no member of the last run answers")
 
     def finished(self, output: JoinFinished) -> None:
         waiting = self._waiting.pop(output.token, None)
         if waiting is not None and not waiting.done():
             waiting.set_result(output.error)
 
-    def unconfirmed(self, output: JoinUnconfirmed) -> None:
-        self._log.warning(
-            "the member that we joined refused us, see its log: peer=%s",
-            format_address(output.address),
-        )
-
     def close(self) -> None:
         """End all waiting joins with an error."""
         for waiting in self._waiting.values():
             if not waiting.done():
                 waiting.set_result("this agent has stopped")
+
+
+async def resolve(text: str, default_port: int) -> list[Address]:
+    """Return the addresses for `host`, `host:port`, `[v6]:port` or a plain IP address."""
+    host, port = _split(text, default_port)
+    with suppress(ValueError):
+        return [(str(ipaddress.ip_address(host)), port)]
+    loop = asyncio.get_running_loop()
+    found = await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM)
+    return list(dict.fromkeys((str(info[4][0]), int(info[4][1])) for info in found))
+
+
+def _split(text: str, default_port: int) -> Address:
+    with suppress(ValueError):
+        return str(ipaddress.ip_address(text.strip("[]"))), default_port
+    host, colon, port = text.rpartition(":")
+    if not colon:
+        return text, default_port
+    if not port.isdigit() or not 0 < int(port) <= 65535:
+        raise ValueError(f"invalid port {port!r}")
+    return host.strip("[]"), int(port)

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator
-from types import TracebackType
+from contextlib import AbstractContextManager
 
 from registry.membership.serf.values import SerfEvent
 
@@ -16,25 +16,16 @@ logger = logging.getLogger("registry.membership")
 BACKLOG_MAX = 8192
 
 
-class EventStream:
+class EventStream(AbstractContextManager["EventStream"], AsyncIterator[SerfEvent]):
     """Async iterator over the events since `GossipPool.listen`. Use it as a context manager."""
 
-    def __init__(self, listeners: Listeners) -> None:
-        self._listeners = listeners
+    def __init__(self, open_streams: list[EventStream]) -> None:
+        self._open_streams = open_streams
         self._waiting: deque[SerfEvent] = deque()
         self._wake = asyncio.Event()
-        self._is_closed = False
         self.dropped = 0
 
-    def __enter__(self) -> EventStream:
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        problem: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *problem: object) -> None:
         self.close()
 
     def put(self, event: SerfEvent) -> None:
@@ -48,16 +39,13 @@ class EventStream:
 
     def close(self) -> None:
         """Add no more events. The iterator still returns the queued ones, then ends."""
-        self._is_closed = True
-        self._listeners.remove(self)
+        if self in self._open_streams:
+            self._open_streams.remove(self)
         self._wake.set()
-
-    def __aiter__(self) -> AsyncIterator[SerfEvent]:
-        return self
 
     async def __anext__(self) -> SerfEvent:
         while not self._waiting:
-            if self._is_closed:
+            if self not in self._open_streams:
                 raise StopAsyncIteration
             self._wake.clear()
             await self._wake.wait()
@@ -71,13 +59,9 @@ class Listeners:
         self._streams: list[EventStream] = []
 
     def add(self) -> EventStream:
-        stream = EventStream(self)
+        stream = EventStream(self._streams)
         self._streams.append(stream)
         return stream
-
-    def remove(self, stream: EventStream) -> None:
-        if stream in self._streams:
-            self._streams.remove(stream)
 
     def put(self, event: SerfEvent) -> None:
         for stream in self._streams:

@@ -1,28 +1,52 @@
-"""Access to the cores for callers and tasks, while the loop drives them."""
+"""State that the parts of the shell share: the cores, and the tasks that run beside the loop."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import random
 import time
+from collections.abc import Coroutine
+from typing import Any
+
+from msgspec.structs import replace
 
 from registry.errors import LocalProtocolError, Unavailable
+from registry.membership.addresses import Address
 from registry.membership.pool_core import PoolCore
-from registry.membership.serf.values import NameLost
+from registry.membership.serf.context import SerfContext
+from registry.membership.serf.core import SerfCore
+from registry.membership.serf.snapshot import SnapshotLog, SnapshotState
+from registry.membership.settings import PoolSettings
+from registry.membership.swim.core import SwimCore
+from registry.membership.swim.crypto import Keyring
 
 
 class LiveCore:
     """A `PoolCore` from `begin` until this member has left, or lost its name in a vote."""
 
-    def __init__(self, label: str) -> None:
-        self._label = label
+    def __init__(self, settings: PoolSettings) -> None:
+        self.settings = settings
+        self.log = logging.getLogger(f"registry.membership.{settings.label}")
         self._core: PoolCore | None = None
         #: Wakes the loop. Set it when the core has new input.
         self.wake = asyncio.Event()
         self.left = asyncio.Event()
-        self.lost: NameLost | None = None
+        #: The parent of streams and writes. None before the loop runs, and after it has ended.
+        self.group: asyncio.TaskGroup | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
 
-    def begin(self, core: PoolCore) -> None:
-        self._core = core
+    def begin(self, address: Address, ring: Keyring | None, snapshot: SnapshotLog | None) -> None:
+        """Create the cores of a pool with one member, which others reach at `address`."""
+        settings, now = self.settings, now_ms()
+        # This generator spreads load and selects nodes. It is not used for secrets.
+        rng = random.Random(random.SystemRandom().getrandbits(64))
+        versions = replace(settings.swim.versions, delegate_current=settings.serf.protocol)
+        config = replace(settings.swim, versions=versions)
+        swim = SwimCore(config, settings.name, address, rng=rng, keyring=ring)
+        context = SerfContext(settings, address, swim, rng, int(now), ring, snapshot)
+        serf = SerfCore(context, snapshot.state if snapshot else SnapshotState())
+        self._core = PoolCore(swim, serf, now)
 
     @property
     def running(self) -> PoolCore:
@@ -38,14 +62,25 @@ class LiveCore:
         self.wake.set()
         return core
 
-    @property
-    def has_ended(self) -> bool:
-        return self.left.is_set() or self.lost is not None
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work` beside the loop, or not at all if the loop is not running."""
+        if self.group is None:
+            work.close()
+            return
+        task = self.group.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def end_tasks(self) -> None:
+        """Cancel the spawned tasks, and start no more."""
+        self.group = None
+        for task in self._tasks:
+            task.cancel()
 
     def raise_if_left(self) -> None:
         """Raise `Unavailable` if this member has left the pool."""
         if self.left.is_set():
-            raise Unavailable(f"this agent has left the {self._label} pool")
+            raise Unavailable(f"this agent has left the {self.settings.label.upper()} pool")
 
 
 def now_ms() -> float:

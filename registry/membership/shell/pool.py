@@ -1,4 +1,4 @@
-"""One member of one gossip pool: connects the parts of the shell for the rest of the agent.
+"""One member of one gossip pool: the loop, and the interface for the rest of the agent.
 
 `start` binds the port and makes this agent the only member of a new pool. `run` serves until
 `leave` is complete or the task is cancelled. Cancelling frees all resources, but the other members
@@ -10,73 +10,80 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from registry.errors import NotFound, Rejected
 from registry.membership.addresses import Address, format_address
+from registry.membership.interfaces import (
+    JoinFinished,
+    JoinUnconfirmed,
+    LogNotice,
+    OpenStream,
+    SendPacket,
+)
+from registry.membership.pool_core import PoolOutput
 from registry.membership.serf import key_queries
-from registry.membership.serf.filters import Filter
-from registry.membership.serf.query_handling import NewQuery
-from registry.membership.serf.values import QueryAnswer, QueryEvent
+from registry.membership.serf.queries import NewQuery
+from registry.membership.serf.snapshot import SnapshotWrite
+from registry.membership.serf.values import (
+    Deliver,
+    Left,
+    MemberEvent,
+    NameLost,
+    PersistKeyring,
+    QueryAnswer,
+    QueryClosed,
+    QueryEvent,
+    SerfEvent,
+    UserEvent,
+)
 from registry.membership.settings import PoolSettings
-from registry.membership.shell.answers import Answers
-from registry.membership.shell.delivery import Delivery
-from registry.membership.shell.effects import Effects
 from registry.membership.shell.files import PoolFiles
 from registry.membership.shell.joins import Joins
 from registry.membership.shell.listeners import EventStream, Listeners
 from registry.membership.shell.live_core import LiveCore, now_ms
-from registry.membership.shell.loop import GossipLoop
-from registry.membership.shell.networks import AllowedNetworks, NetworkRules
 from registry.membership.shell.sockets import PacketInbox, bind
-from registry.membership.shell.startup import SavedState, build
 from registry.membership.shell.streams import Streams
-from registry.membership.shell.tasks import PoolTasks
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
+
+#: Packets to handle before callers and streams get a turn.
+_PACKETS_PER_STEP = 256
 
 
 class GossipPool:
     """One member of one gossip pool."""
 
     def __init__(self, settings: PoolSettings) -> None:
-        self._settings = settings
-        self._log = log = logging.getLogger(f"registry.membership.{settings.label}")
-        self._saved = SavedState()
+        self.settings = settings
+        self.is_encrypted = False
+        self._live = live = LiveCore(settings)
+        self._log = live.log
         self._tcp: asyncio.Server | None = None
-        self._live = live = LiveCore(settings.label.upper())
-        self._tasks = tasks = PoolTasks()
         self._inbox = PacketInbox(live.wake.set)
-        self._networks = networks = AllowedNetworks(settings.allowed_networks)
         self._listeners = Listeners()
-        self._files = PoolFiles(settings, live, tasks, log)
-        self._streams = Streams(settings, live, tasks, networks, log)
-        self._joins = Joins(live, log)
-        self._answers = Answers(live)
-        effects = Effects(
-            live=live,
-            inbox=self._inbox,
-            streams=self._streams,
-            joins=self._joins,
-            answers=self._answers,
-            files=self._files,
-            delivery=Delivery(self._listeners, settings.meter, log),
-            meter=settings.meter,
-            log=log,
-        )
-        self._loop = GossipLoop(live, self._inbox, networks, effects)
+        self._files = PoolFiles(live)
+        self._streams = Streams(live)
+        self._joins = Joins(live)
+        self._answers: dict[int, asyncio.Queue[QueryAnswer | QueryClosed]] = {}  # by query id
+        #: The addresses of the other members that were alive in the last run.
+        self._last_addresses: list[str] = []
+        self._name_lost: NameLost | None = None
 
     # Start and end.
 
     async def start(self) -> None:
         """Read the files, bind the port, and be the only member of a pool. Raises `ConfigError`."""
-        self._saved = await self._files.read()
-        udp, tcp = bind(self._settings.bind)
-        bound = (self._settings.bind[0], tcp.getsockname()[1])
-        host, port = self._settings.advertise or bound
+        ring, snapshot = await self._files.read()
+        self.is_encrypted = ring is not None
+        alive = snapshot.state.alive if snapshot else {}
+        self._last_addresses = [alive[name] for name in alive if name != self.settings.name]
+        udp, tcp = bind(self.settings.bind)
+        bound = (self.settings.bind[0], tcp.getsockname()[1])
+        host, port = self.settings.advertise or bound
         try:
-            self._begin((host, port or bound[1]))
+            self._live.begin((host, port or bound[1]), ring, snapshot)
             loop = asyncio.get_running_loop()
             await loop.create_datagram_endpoint(lambda: self._inbox, sock=udp)
             self._tcp = await asyncio.start_server(self._streams.accept, sock=tcp)
@@ -89,12 +96,6 @@ class GossipPool:
             "gossip is up: address=%s encrypted=%s", format_address(bound), self.is_encrypted
         )
 
-    def _begin(self, advertise: Address) -> None:
-        rules = NetworkRules(self._networks, self._settings.rules)
-        self._live.begin(
-            build(self._settings, self._saved, address=advertise, rules=rules, now_ms=now_ms())
-        )
-
     async def run(self) -> None:
         """Serve until this member has left.
 
@@ -103,30 +104,22 @@ class GossipPool:
         """
         try:
             async with asyncio.TaskGroup() as group:
-                self._tasks.open(group)
-                writer = group.create_task(self._files.run_snapshot_writes())
-                rejoin = group.create_task(self._joins.rejoin(self._last_addresses()))
+                self._live.group = group
+                group.create_task(self._files.run_snapshot_writes())
+                self._live.spawn(self._joins.rejoin(self._last_addresses))
                 try:
-                    await self._loop.run()
+                    await self._loop()
                 finally:
-                    self._tasks.close()
-                rejoin.cancel()
-                self._tasks.cancel()
-                self._files.end_snapshot_writes()
-                await writer
+                    self._live.end_tasks()
+                self._files.snapshot_writes.put_nowait(None)
         finally:
             self.close()
-        if (lost := self._live.lost) is not None:
+        if (lost := self._name_lost) is not None:
             raise Rejected(
-                f"the name {self._settings.name} belongs to another member of the"
-                f" {self._settings.label.upper()} pool: {lost.matching} of {lost.answers} answers"
+                f"the name {self.settings.name} belongs to another member of the"
+                f" {self.settings.label.upper()} pool: {lost.matching} of {lost.answers} answers"
                 " were for us; choose another node name"
             )
-
-    def _last_addresses(self) -> list[str]:
-        """Return the addresses of the other members that were alive in the last run."""
-        alive = self._saved.previous.alive
-        return [address for name, address in alive.items() if name != self._settings.name]
 
     def close(self) -> None:
         """Close the sockets and end all waiting calls, without leaving. `run` ends with this."""
@@ -134,10 +127,76 @@ class GossipPool:
         if self._tcp is not None:
             self._tcp.close()
         self._joins.close()
-        self._answers.close()
+        for query_id, queue in self._answers.items():
+            queue.put_nowait(QueryClosed(query_id))
         self._live.left.set()
         self._listeners.close()
         self._files.close()
+
+    # The loop.
+
+    async def _loop(self) -> None:
+        """Collect input, then step once, until this member has left or lost its name."""
+        core, wake = self._live.running, self._live.wake
+        while not self._live.left.is_set() and self._name_lost is None:
+            wake.clear()
+            now = now_ms()
+            for data, source in self._inbox.take(_PACKETS_PER_STEP):
+                if self.settings.allows(source[0]):
+                    core.receive_packet(data, source, now)
+            core.advance(now)
+            for output in core.take_output():
+                self._perform(output)
+            delay_s = (core.next_deadline_ms() - now_ms()) / 1000
+            with suppress(TimeoutError):
+                async with asyncio.timeout(max(0.0, delay_s)):
+                    await wake.wait()
+            await asyncio.sleep(0)  # a flood of packets must not starve the other tasks
+
+    def _perform(self, output: PoolOutput) -> None:
+        match output:
+            case SendPacket(address, data):
+                if self._inbox.send(data, address):
+                    self.settings.meter.count("memberlist.udp.sent", len(data))
+            case OpenStream():
+                self._live.spawn(self._streams.exchange(output))
+            case JoinFinished():
+                self._joins.finished(output)
+            case JoinUnconfirmed(address):
+                self._log.warning(
+                    "the member that we joined refused us, see its log: peer=%s",
+                    format_address(address),
+                )
+            case Deliver(event):
+                self._deliver(event)
+            case QueryAnswer(query_id) | QueryClosed(query_id):
+                if query_id in self._answers:
+                    self._answers[query_id].put_nowait(output)
+            case PersistKeyring():
+                self._live.spawn(self._files.persist_keyring(output))
+            case SnapshotWrite():
+                self._files.snapshot_writes.put_nowait(output)
+            case Left():
+                self._live.left.set()
+            case NameLost():
+                self._name_lost = output
+            case LogNotice(text, is_warning):
+                self._log.log(logging.WARNING if is_warning else logging.DEBUG, "%s", text)
+            case _:
+                raise AssertionError(f"an output that the shell does not know: {output}")
+
+    def _deliver(self, event: SerfEvent) -> None:
+        count = self.settings.meter.count
+        if isinstance(event, MemberEvent):
+            kind, member = event.kind.name, event.member
+            count(f"serf.member.{kind.lower()}")
+            # Operators search the log for these words: EventMemberJoin, EventMemberFailed …
+            self._log.info("serf: EventMember%s: %s %s", kind.title(), member.name, member.address)
+        elif isinstance(event, UserEvent):
+            count("serf.events", event=event.name)
+        else:
+            count("serf.queries", query=event.name)
+        self._listeners.put(event)
 
     # Joining and leaving.
 
@@ -153,7 +212,7 @@ class GossipPool:
     async def leave(self) -> None:
         """Leave gracefully. Returns when the news had time to spread; `run` then ends too."""
         if not self._live.left.is_set():
-            self._live.now().serf.leave()
+            self._live.now().serf.leaving.begin()
             await self._live.left.wait()
 
     async def force_leave(self, name: str, *, prune: bool = False) -> None:
@@ -161,7 +220,7 @@ class GossipPool:
         core = self._live.now()
         if name not in (member.name for member in core.serf.members):
             raise NotFound(f"No node found with name '{name}'")
-        core.serf.force_leave(name, prune=prune)
+        core.serf.intents.force_leave(name, prune=prune)
 
     # State.
 
@@ -170,10 +229,6 @@ class GossipPool:
         """The address at which other members reach this one."""
         member = self.local_member()
         return member.address, member.port
-
-    @property
-    def is_encrypted(self) -> bool:
-        return self._saved.ring is not None
 
     def members(self) -> list[Member]:
         """Return all members, whatever their status, sorted by name."""
@@ -207,35 +262,27 @@ class GossipPool:
 
     def user_event(self, name: str, payload: bytes = b"", *, coalesce: bool = False) -> None:
         """Send an event to all members, including this one. Raises `TooLarge`."""
-        self._live.now().serf.user_event(name, payload, coalesce=coalesce)
+        self._live.now().serf.events.fire(name, payload, coalesce=coalesce)
 
     def respond(self, query: QueryEvent, payload: bytes) -> None:
         """Answer a query. Raises `TooLarge`, `TimedOut`, and `LocalProtocolError` a second time."""
-        self._live.now().serf.respond(query, payload)
+        self._live.now().serf.queries.respond(query, payload)
 
-    def query(
-        self,
-        name: str,
-        payload: bytes = b"",
-        *,
-        filters: Sequence[Filter] = (),
-        timeout_s: float = 0.0,
-        wants_acks: bool = False,
-        relay_factor: int = 0,
-    ) -> AsyncGenerator[QueryAnswer, None]:
+    async def query(self, question: NewQuery) -> AsyncGenerator[QueryAnswer, None]:
         """Yield answers (and acknowledgements) until the timeout. Raises `TooLarge`.
 
-        A timeout of 0 is the pool's default. Close the iterator to stop earlier.
+        Close the iterator to stop earlier.
         """
-        question = NewQuery(
-            name=name,
-            payload=payload,
-            filters=tuple(filters),
-            timeout_ms=round(timeout_s * 1000),
-            wants_acks=wants_acks,
-            relay_factor=relay_factor,
-        )
-        return self._answers.ask(question)
+        self._live.raise_if_left()
+        queries = self._live.now().serf.queries
+        query_id = queries.ask(question)
+        self._answers[query_id] = asyncio.Queue()
+        try:
+            while isinstance(output := await self._answers[query_id].get(), QueryAnswer):
+                yield output
+        finally:
+            del self._answers[query_id]
+            queries.close(query_id)
 
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", relay_factor: int = 0
@@ -246,10 +293,11 @@ class GossipPool:
         """
         alive = sum(member.status is MemberStatus.ALIVE for member in self.members())
         name, payload = key_queries.NAMES[operation], key_queries.encode_request(key)
+        question = NewQuery(name=name, payload=payload, relay_factor=relay_factor)
         answers: dict[str, bytes] = {}
-        async with aclosing(self.query(name, payload, relay_factor=relay_factor)) as stream:
+        async with aclosing(self.query(question)) as stream:
             async for answer in stream:
                 answers[answer.node] = answer.payload
                 if len(answers) >= alive:
                     break
-        return key_queries.tally(alive, answers, wan=self._settings.label == "wan")
+        return key_queries.tally(alive, answers, wan=self.settings.label == "wan")

@@ -1,40 +1,41 @@
 """Serves incoming TCP streams, and opens those that the core requests. One message each way.
 
+In a pool of 2,000 nodes each push/pull has 700 KB. It takes 140 ms to encode and compress it, and
+90 ms to decompress and decode it; strangers may send 10 MB. One thread does this for the whole
+process, so a flood of long messages takes at most half of the interpreter's time. The core then
+applies the decoded message step by step, between other inputs.
+
 Source: gossip.md, section 2.7.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from typing import Any
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any, Final
 
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address, format_address
-from registry.membership.interfaces import STREAMS_MAX, OpenStream
-from registry.membership.settings import PoolSettings
-from registry.membership.shell.dialling import dial_error, exchange_message, read_message
+from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore
-from registry.membership.shell.long_streams import MemoryLimit, read, run_steps, seal
-from registry.membership.shell.networks import AllowedNetworks
-from registry.membership.shell.tasks import PoolTasks
-from registry.membership.swim.stream_reading import NoReply
+from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
+
+#: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
+SHORT_BYTES: Final = 4096
+
+#: Limit for the received bytes of all long messages that are not yet handled.
+LONG_BYTES_MAX: Final = 48 << 20
+
+_CHUNK_BYTES = 64 << 10
+
+_thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-streams")
 
 
 class Streams:
-    def __init__(
-        self,
-        settings: PoolSettings,
-        live: LiveCore,
-        tasks: PoolTasks,
-        networks: AllowedNetworks,
-        log: logging.Logger,
-    ) -> None:
-        self._settings = settings
+    def __init__(self, live: LiveCore) -> None:
         self._live = live
-        self._tasks = tasks
-        self._networks = networks
-        self._log = log
         self._serving = 0
         self._memory = MemoryLimit()
 
@@ -42,50 +43,151 @@ class Streams:
 
     def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         peer: tuple[Any, ...] = writer.get_extra_info("peername") or ("", 0)
-        is_welcome = self._serving < STREAMS_MAX and self._networks.include(peer[0])
-        if not is_welcome or not self._tasks.are_open:
+        is_welcome = self._serving < STREAMS_MAX and self._live.settings.allows(peer[0])
+        if not is_welcome or self._live.group is None:
             writer.transport.abort()
             return
         self._serving += 1
-        self._tasks.spawn(self._serve(reader, writer, (peer[0], peer[1])))
+        self._live.spawn(self._serve(reader, writer, (peer[0], peer[1])))
 
     async def _serve(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: Address
     ) -> None:
+        settings, log, swim = self._live.settings, self._live.log, self._live.running.swim
         try:
-            async with asyncio.timeout(self._settings.swim.stream_timeout_ms / 1000):
-                with self._memory.reserve() as reservation:
-                    swim = self._live.running.swim
-                    request = await read_message(reader, reservation.received, swim.refuses_stream)
+            async with asyncio.timeout(settings.swim.stream_timeout_ms / 1000):
+                with self._memory.reserve() as received:
+                    request = await read_message(reader, received, swim.envelope.refuses_stream)
                     if request:
-                        result = await read(self._live, request)
-                        answer = await run_steps(self._live, swim.handle_request(result, source))
+                        result = await self._decode(request)
+                        answer = await self._run_steps(swim.handle_request(result))
                         if answer is not None:
                             writer.write(await seal(answer))
                             await writer.drain()
                 writer.close()
                 await writer.wait_closed()
         except (OSError, TimeoutError, RemoteProtocolError) as problem:
-            self._settings.meter.count("memberlist.tcp.failed")
-            self._log.debug("a stream failed: peer=%s reason=%s", format_address(source), problem)
+            settings.meter.count("memberlist.tcp.failed")
+            log.debug("a stream failed: peer=%s reason=%s", format_address(source), problem)
         finally:
             self._serving -= 1
             writer.transport.abort()
 
     # Outgoing streams.
 
-    def open(self, request: OpenStream) -> None:
-        self._tasks.spawn(self._exchange(request))
-
-    async def _exchange(self, request: OpenStream) -> None:
+    async def exchange(self, request: OpenStream) -> None:
         """Send the request, and pass the reply or the failure to the core."""
         try:
             async with asyncio.timeout(request.timeout_ms / 1000):
                 reply = await exchange_message(request)
         except (OSError, RemoteProtocolError) as problem:
             address = format_address(request.address)
-            result: Any = NoReply(f"dial tcp {address}: {dial_error(problem)}")
+            result: StreamResult = NoReply(f"dial tcp {address}: {dial_error(problem)}")
         else:
-            result = await read(self._live, reply)
-        await run_steps(self._live, self._live.running.swim.handle_reply(request.token, result))
+            result = await self._decode(reply)
+        await self._run_steps(self._live.running.swim.handle_reply(request.token, result))
         self._live.wake.set()
+
+    # Both directions.
+
+    async def _decode(self, data: bytes) -> StreamResult:
+        envelope = self._live.running.swim.envelope
+        if len(data) <= SHORT_BYTES:
+            return read_stream(envelope, data)
+        return await asyncio.wrap_future(_thread.submit(read_stream, envelope, data))
+
+    async def _run_steps(self, steps: Iterator[None]) -> Any:
+        """Run all steps, and let other tasks run after each. Returns the iterator's result."""
+        while True:
+            self._live.now()
+            try:
+                next(steps)
+            except StopIteration as end:
+                return end.value
+            await asyncio.sleep(0)
+
+
+async def seal(content: StreamContent) -> bytes:
+    """Return the encoded message."""
+    if not content.is_long:
+        return content.seal()
+    return await asyncio.wrap_future(_thread.submit(content.seal))
+
+
+async def read_message(
+    reader: asyncio.StreamReader,
+    received: Callable[[int], None] = lambda byte_count: None,
+    is_refused: Callable[[bytes], bool] = lambda beginning: False,
+) -> bytes:
+    """Read one complete message, or b"" if the peer closes first. Raises `RemoteProtocolError`.
+
+    `received` is called with the size of each chunk. If `is_refused` returns True for the first
+    chunk, only that is read and returned.
+    """
+    buffer = StreamBuffer()
+    is_first = True
+    while chunk := await reader.read(_CHUNK_BYTES):
+        if is_first and is_refused(chunk):
+            return chunk
+        is_first = False
+        received(len(chunk))
+        message = buffer.feed(chunk)
+        if message is not None:
+            return message
+    return b""
+
+
+async def exchange_message(request: OpenStream) -> bytes:
+    """Send a request and return the reply. Raises `OSError` and `RemoteProtocolError`."""
+    data = await seal(request.content)
+    reader, writer = await asyncio.open_connection(*request.address)
+    try:
+        writer.write(data)
+        await writer.drain()
+        reply = await read_message(reader)
+        writer.close()
+        await writer.wait_closed()
+        return reply
+    finally:
+        writer.transport.abort()
+
+
+def dial_error(problem: Exception) -> str:
+    """Return why an address could not be reached, in the words of the API."""
+    if isinstance(problem, TimeoutError):
+        return "i/o timeout"
+    if isinstance(problem, ConnectionRefusedError):
+        return "connect: connection refused"
+    if isinstance(problem, OSError):
+        return problem.strerror or str(problem)
+    return f"the peer speaks another protocol, use the port serf_lan or serf_wan: {problem}"
+
+
+class MemoryLimit:
+    """Limits the memory for long messages of all streams together."""
+
+    def __init__(self) -> None:
+        self._taken = 0
+
+    @contextmanager
+    def reserve(self) -> Iterator[Callable[[int], None]]:
+        """Count one stream, from its first byte until its message has been handled.
+
+        Yields the function that counts received bytes. Beyond the limit it raises
+        `RemoteProtocolError`.
+        """
+        total = reserved = 0
+
+        def received(byte_count: int) -> None:
+            nonlocal total, reserved
+            total += byte_count
+            if total > SHORT_BYTES:
+                if self._taken + total - reserved > LONG_BYTES_MAX:
+                    raise RemoteProtocolError("too many long messages at a time")
+                self._taken += total - reserved
+                reserved = total
+
+        try:
+            yield received
+        finally:
+            self._taken -= reserved

@@ -1,6 +1,6 @@
-"""Queue of news about nodes. Each message is added to a limited number of outgoing packets.
+"""Queues of gossip. Each message is added to a limited number of outgoing packets.
 
-The queue holds at most one message per node, because newer news replaces older. So it never
+The SWIM queue holds at most one message per node, because newer news replaces older. So it never
 outgrows the list of nodes. The message with the fewest transmissions goes first, then the longest
 that fits, then the newest. The queue is sorted in this order and searched by bisection: filling a
 packet costs the same with ten or ten thousand messages.
@@ -17,17 +17,22 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left, insort
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import ANYBODY, Recipient
 
+#: If an `Outbox` is longer, the message that was sent most often is dropped.
+DEPTH_MAX = 4096
+
 
 @dataclass(slots=True, eq=False)
-class Outgoing:
+class Broadcast:
     """One queued message. `is_finished` is set once it was sent often enough, or was dropped."""
 
+    name: Hashable  # a newer message with this name replaces it
     data: bytes
     number: int
     transmits: int = 0
@@ -50,13 +55,6 @@ class Outgoing:
         self.is_finished = self.transmits >= transmits_max and self.sent_to >= recipient.hearers
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
-class Broadcast(Outgoing):
-    """News about the node `name`."""
-
-    name: str
-
-
 Rank: TypeAlias = tuple[int, int, int]
 
 
@@ -68,10 +66,10 @@ def transmit_limit(mult: int, node_count: int) -> int:
 class TransmitQueue:
     """The queue. It rejects messages longer than `bytes_max`, which would never fit a packet."""
 
-    def __init__(self, retransmit_mult: int, bytes_max: int) -> None:
+    def __init__(self, retransmit_mult: int, bytes_max: float = math.inf) -> None:
         self._retransmit_mult = retransmit_mult
         self._bytes_max = bytes_max
-        self._by_name: dict[str, Broadcast] = {}
+        self._by_name: dict[Hashable, Broadcast] = {}
         self._by_rank: dict[Rank, Broadcast] = {}
         self._ranks: list[Rank] = []
         self._numbers = 0
@@ -79,11 +77,11 @@ class TransmitQueue:
     def __len__(self) -> int:
         return len(self._ranks)
 
-    def add(self, name: str, data: bytes) -> Broadcast:
+    def add(self, name: Hashable, data: bytes) -> Broadcast:
         """Queue news about the node `name`, in place of older news."""
         self.forget(name)
         self._numbers += 1
-        broadcast = Broadcast(data, self._numbers, name=name)
+        broadcast = Broadcast(name, data, self._numbers)
         if len(data) > self._bytes_max:
             broadcast.is_finished = True
         else:
@@ -91,11 +89,12 @@ class TransmitQueue:
             self._insert(broadcast)
         return broadcast
 
-    def forget(self, name: str) -> None:
+    def forget(self, name: Hashable) -> None:
         """Drop the news about the node."""
         broadcast = self._by_name.pop(name, None)
         if broadcast is not None:
-            self._remove(broadcast)
+            del self._by_rank[broadcast.rank]
+            del self._ranks[bisect_left(self._ranks, broadcast.rank)]
             broadcast.is_finished = True
 
     def take(
@@ -130,6 +129,15 @@ class TransmitQueue:
         insort(self._ranks, broadcast.rank)
         self._by_rank[broadcast.rank] = broadcast
 
-    def _remove(self, broadcast: Broadcast) -> None:
-        del self._by_rank[broadcast.rank]
-        del self._ranks[bisect_left(self._ranks, broadcast.rank)]
+
+class Outbox(TransmitQueue):
+    """The queue of one kind of Serf messages, so that a flood of one kind cannot displace another.
+
+    No message replaces another, so the queue needs a limit.
+    """
+
+    def put(self, data: bytes) -> Broadcast:
+        broadcast = self.add(object(), data)
+        if len(self) > DEPTH_MAX:
+            self.forget(self._by_rank[self._ranks[-1]].name)
+        return broadcast

@@ -38,53 +38,16 @@ class SwimConfig(msgspec.Struct, frozen=True, kw_only=True):
     encrypts_outgoing: bool = True
     versions: Versions = Versions()
 
-    @classmethod
-    def lan(cls) -> SwimConfig:
-        return cls()
 
-    @classmethod
-    def wan(cls) -> SwimConfig:
-        return cls(
-            probe_interval_ms=5 * SECOND_MS,
-            probe_timeout_ms=3 * SECOND_MS,
-            suspicion_mult=6,
-            gossip_interval_ms=500,
-            gossip_nodes=4,
-            gossip_to_the_dead_ms=60 * SECOND_MS,
-            push_pull_interval_ms=60 * SECOND_MS,
-            stream_timeout_ms=30 * SECOND_MS,
-        )
-
-    @classmethod
-    def local(cls) -> SwimConfig:
-        """Nodes on one machine."""
-        return cls(
-            probe_timeout_ms=200,
-            indirect_checks=1,
-            suspicion_mult=3,
-            gossip_interval_ms=100,
-            gossip_to_the_dead_ms=15 * SECOND_MS,
-            retransmit_mult=2,
-            push_pull_interval_ms=15 * SECOND_MS,
-            stream_timeout_ms=SECOND_MS,
-        )
-
-    @classmethod
-    def consul_lan(cls) -> SwimConfig:
-        return cls(dead_node_reclaim_ms=30 * SECOND_MS)
-
-    @classmethod
-    def consul_wan(cls) -> SwimConfig:
-        return msgspec.structs.replace(
-            cls.wan(), gossip_nodes=3, dead_node_reclaim_ms=30 * SECOND_MS
-        )
-
-    @classmethod
-    def consul_dev(cls) -> SwimConfig:
-        return cls(
-            probe_interval_ms=100,
-            probe_timeout_ms=100,
-            suspicion_mult=3,
-            gossip_interval_ms=100,
-            dead_node_reclaim_ms=30 * SECOND_MS,
-        )
+#: For the agents of one datacenter, and for the servers of all datacenters.
+LAN_SWIM = SwimConfig(dead_node_reclaim_ms=30 * SECOND_MS)
+WAN_SWIM = SwimConfig(
+    probe_interval_ms=5 * SECOND_MS,
+    probe_timeout_ms=3 * SECOND_MS,
+    suspicion_mult=6,
+    gossip_interval_ms=500,
+    gossip_to_the_dead_ms=60 * SECOND_MS,
+    push_pull_interval_ms=60 * SECOND_MS,
+    stream_timeout_ms=30 * SECOND_MS,
+    dead_node_reclaim_ms=30 * SECOND_MS,
+)

@@ -42,7 +42,7 @@ SMALL_POOL_NODES = 10
 OnReply = Callable[[StreamResult], Iterator[None]]
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(eq=False)
 class SwimContext:
     config: SwimConfig
     name: str
@@ -50,11 +50,8 @@ class SwimContext:
     address: Address
     rng: random.Random
     envelope: Envelope
-    nodes: NodeTable
-    queue: TransmitQueue
-    health: Awareness
-    delegate: Delegate
-    now_ms: float
+    delegate: Delegate = field(init=False)  # set by `SwimCore.start`
+    now_ms: float = 0.0
     is_leaving: bool = False
     leave_broadcast: Broadcast | None = None
     outputs: list[SwimOutput] = field(default_factory=list)
@@ -63,6 +60,15 @@ class SwimContext:
     dropped: Counter[str] = field(default_factory=Counter)
     _seq_no: int = 0
     _tokens: int = 0
+
+    def __post_init__(self) -> None:
+        self.nodes = NodeTable(self.rng)
+        self.health = Awareness(self.config.awareness_max)
+        overhead = COMPOUND_HEADER_BYTES + self.envelope.overhead_bytes
+        #: Number of bytes for messages in a packet, after the compound header and encryption.
+        self.packet_room = self.config.packet_bytes_max - overhead
+        bytes_max = self.packet_room - COMPOUND_ENTRY_BYTES
+        self.queue = TransmitQueue(self.config.retransmit_mult, bytes_max)
 
     @property
     def myself(self) -> NodeEntry:
@@ -119,9 +125,6 @@ class SwimContext:
         )
         self.send_all(address, [data, *broadcasts])
 
-    def send_user(self, address: Address, data: bytes) -> None:
-        self.send_all(address, [encode_user(data)])
-
     def send_all(self, address: Address, messages: list[bytes]) -> None:
         """Send messages in one packet, or in several if there are too many for one."""
         entry = self.nodes.at(address)
@@ -130,12 +133,6 @@ class SwimContext:
             parts = messages[start : start + COMPOUND_PARTS_MAX]
             packet = self.envelope.seal_packet(parts, with_crc=with_crc)
             self.outputs.append(SendPacket(address, packet))
-
-    @property
-    def packet_room(self) -> int:
-        """Number of bytes for messages in a packet, after the compound header and encryption."""
-        overhead = COMPOUND_HEADER_BYTES + self.envelope.overhead_bytes
-        return self.config.packet_bytes_max - overhead
 
     def take_broadcasts(self, address: Address, room: int) -> list[bytes]:
         """Return broadcasts that fit into `room` bytes: news about nodes, then Serf messages."""
@@ -152,17 +149,11 @@ class SwimContext:
     # Streams.
 
     def open_stream(
-        self,
-        address: Address,
-        content: StreamContent,
-        *,
-        timeout_ms: int,
-        on_reply: OnReply,
-        expects_reply: bool = True,
+        self, address: Address, content: StreamContent, *, timeout_ms: int, on_reply: OnReply
     ) -> int:
         self._tokens += 1
         self.streams[self._tokens] = on_reply
-        self.outputs.append(OpenStream(self._tokens, address, content, timeout_ms, expects_reply))
+        self.outputs.append(OpenStream(self._tokens, address, content, timeout_ms))
         return self._tokens
 
     def sealed(self, message: bytes) -> StreamContent:

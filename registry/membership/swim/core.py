@@ -17,24 +17,21 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import Address
-from registry.membership.interfaces import Delegate, StreamContent, StreamSteps, SwimOutput
-from registry.membership.swim.awareness import Awareness
-from registry.membership.swim.broadcast import TransmitQueue
+from registry.membership.interfaces import Delegate, StreamSteps, SwimOutput
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.context import SwimContext
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.exchange import Exchange
-from registry.membership.swim.members import NodeEntry, NodeTable
-from registry.membership.swim.packets import COMPOUND_ENTRY_BYTES, COMPOUND_HEADER_BYTES, Envelope
+from registry.membership.swim.members import NodeEntry
+from registry.membership.swim.packets import Envelope
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.probe import Prober
 from registry.membership.swim.relay import Relays
-from registry.membership.swim.stream_reading import StreamResult, read_stream
+from registry.membership.swim.stream_reading import StreamResult
 from registry.membership.swim.wire import (
     META_BYTES_MAX,
     Ack,
@@ -48,13 +45,14 @@ from registry.membership.swim.wire import (
     UserMessage,
     decode_packet_message,
     encode,
-    encode_user_stream,
+    encode_user,
 )
 
 
 class SwimCore:
-    """One node. Call `start` first; `registry.membership.interfaces.Swim` describes the methods.
+    """One node. Call `start` first.
 
+    Methods without `now_ms` happen at the time of the last input, or of the last `at`.
     `now_ms` may have a fraction, which makes round-trip times more exact.
     """
 
@@ -68,48 +66,23 @@ class SwimCore:
         keyring: Keyring | None = None,
     ) -> None:
         self._config = config
-        self._name = name
-        self._address = address
-        self._rng = rng
-        self._envelope = Envelope(
-            keyring=keyring,
-            compresses=config.compresses,
-            verifies_incoming=config.verifies_incoming,
-            encrypts_outgoing=config.encrypts_outgoing,
+        #: The shell needs it to read streams.
+        self.envelope = Envelope(
+            keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
         )
+        self._context = SwimContext(config, name, address, rng, self.envelope)
 
     def start(self, delegate: Delegate, now_ms: float) -> None:
-        config, rng = self._config, self._rng
-        overhead = COMPOUND_HEADER_BYTES + COMPOUND_ENTRY_BYTES + self._envelope.overhead_bytes
-        self._context = context = SwimContext(
-            config=config,
-            name=self._name,
-            address=self._address,
-            rng=rng,
-            envelope=self._envelope,
-            nodes=NodeTable(rng),
-            queue=TransmitQueue(config.retransmit_mult, config.packet_bytes_max - overhead),
-            health=Awareness(config.awareness_max),
-            delegate=delegate,
-            now_ms=now_ms,
-        )
+        """Start as an alive node. Calls `delegate.node_joined` for this node."""
+        context = self._context
+        context.delegate, context.now_ms = delegate, now_ms
         self._precedence = Precedence(context)
         self._prober = Prober(context, self._precedence)
         self._precedence.on_suspected = self._prober.challenge
         self._relays = Relays(context)
         self._exchange = Exchange(context, self._precedence)
         self._precedence.on_joined = self._exchange.count_newcomer
-        self._gossip_ms = now_ms + rng.random() * config.gossip_interval_ms
-        self._handlers: dict[type[Any], Callable[[Any, Address], None]] = {
-            Ping: self._on_ping,
-            IndirectPing: self._relays.serve,
-            Ack: self._on_ack,
-            Nack: lambda nack, _: self._prober.nack(nack.seq_no),
-            Suspect: self._on_suspect,
-            Alive: lambda alive, _: self._precedence.alive(alive),
-            Dead: self._on_dead,
-            UserMessage: lambda user, _: delegate.message_received(user.data),
-        }
+        self._gossip_ms = now_ms + context.rng.random() * self._config.gossip_interval_ms
         self._precedence.add_this_node(_validate_meta(delegate.meta()))
 
     # Time.
@@ -119,6 +92,7 @@ class SwimCore:
         self._context.now_ms = now_ms
 
     def next_deadline_ms(self) -> int:
+        """Return the latest time at which `advance` must be called."""
         deadlines = (
             self._gossip_ms,
             self._prober.next_deadline_ms(),
@@ -129,11 +103,14 @@ class SwimCore:
         return math.ceil(min(deadline for deadline in deadlines if deadline is not None))
 
     def advance(self, now_ms: float) -> None:
+        """Do everything that is due."""
         self.at(now_ms)
         # Gossip is due several times a second. If it is late, this process has not been running.
         late_ms = now_ms - self._gossip_ms
         if late_ms > self._config.probe_timeout_ms:
-            self._extend_deadlines(late_ms)
+            # Answers may wait unread in the sockets, so healthy nodes would be suspected.
+            self._precedence.postpone(late_ms)
+            self._prober.postpone(late_ms)
         self._precedence.advance()
         self._relays.advance()
         self._prober.advance()
@@ -141,14 +118,6 @@ class SwimCore:
         if now_ms >= self._gossip_ms:
             self._gossip_ms = now_ms + self._config.gossip_interval_ms
             self._gossip()
-
-    def _extend_deadlines(self, for_ms: float) -> None:
-        """Extend all deadlines after this process, or its machine, was paused.
-
-        Answers may wait unread in the sockets, so healthy nodes would be suspected without this.
-        """
-        self._precedence.postpone(for_ms)
-        self._prober.postpone(for_ms)
 
     def _gossip(self) -> None:
         """Send news to a few nodes."""
@@ -166,7 +135,7 @@ class SwimCore:
         if not context.is_small_pool:
             return context.nodes.choose(count, context.hears_gossip)
         nodes = context.hearers()
-        self._rng.shuffle(nodes)
+        context.rng.shuffle(nodes)
         return sorted(nodes, key=lambda node: node.gossiped_ms)[:count]
 
     # The network.
@@ -175,7 +144,7 @@ class SwimCore:
         """Handle one datagram. Never raises, whatever the bytes are."""
         self.at(now_ms)
         try:
-            for message in self._envelope.open_packet(data):
+            for message in self.envelope.open_packet(data):
                 self._receive_message(message, source)
         except RemoteProtocolError as problem:
             self._context.drop("packet", f"source={source[0]}:{source[1]} {problem}")
@@ -187,7 +156,26 @@ class SwimCore:
         except RemoteProtocolError as problem:
             self._context.drop("message", f"source={source[0]}:{source[1]} {problem}")
             return
-        self._handlers[type(message)](message, source)
+        match message:
+            case Alive():
+                self._precedence.alive(message)
+            case Suspect():
+                self._precedence.suspect(message)
+                self._refute_directly(message.node, source)
+            case Dead():
+                self._precedence.dead(message)
+                self._refute_directly(message.node, source)
+            case UserMessage():
+                self._context.delegate.message_received(message.data)
+            case Ping():
+                self._on_ping(message, source)
+            case IndirectPing():
+                self._relays.serve(message, source)
+            case Ack():
+                if not self._prober.ack(message):
+                    self._relays.ack(message.seq_no)
+            case Nack():
+                self._prober.nack(message.seq_no)
 
     def _on_ping(self, ping: Ping, source: Address) -> None:
         context = self._context
@@ -195,18 +183,6 @@ class SwimCore:
             context.drop("ping-for-another", f"node={ping.node} source={source[0]}:{source[1]}")
             return
         context.send(ping.source or source, Ack(ping.seq_no, context.delegate.ack_payload()))
-
-    def _on_ack(self, ack: Ack, source: Address) -> None:
-        if not self._prober.ack(ack):
-            self._relays.ack(ack.seq_no)
-
-    def _on_suspect(self, suspect: Suspect, source: Address) -> None:
-        self._precedence.suspect(suspect)
-        self._refute_directly(suspect.node, source)
-
-    def _on_dead(self, dead: Dead, source: Address) -> None:
-        self._precedence.dead(dead)
-        self._refute_directly(dead.node, source)
 
     def _refute_directly(self, accused: str, source: Address) -> None:
         """Refute at once, straight to the node that accuses this one.
@@ -219,26 +195,7 @@ class SwimCore:
         if is_about_us and context.nodes.at(source) is not None:
             context.send_all(source, [encode(self._precedence.own_alive_message())])
 
-    def receive_stream_request(self, data: bytes, source: Address, now_ms: float) -> bytes | None:
-        """Handle a request; returns the response or None. Never raises, whatever the bytes are."""
-        self.at(now_ms)
-        steps = self.handle_request(self.read_stream(data), source)
-        while True:
-            try:
-                next(steps)
-            except StopIteration as end:
-                answer: StreamContent | None = end.value
-                return answer.seal() if answer is not None else None
-
-    def stream_reply(self, token: int, data: bytes | None, now_ms: float) -> None:
-        self.at(now_ms)
-        for _ in self.handle_reply(token, self.read_stream(data)):
-            """Run all steps at once."""
-
-    def read_stream(self, data: bytes | None) -> StreamResult:
-        return read_stream(self._envelope, data)
-
-    def handle_request(self, result: StreamResult, source: Address) -> StreamSteps:
+    def handle_request(self, result: StreamResult) -> StreamSteps:
         return self._exchange.serve(result)
 
     def handle_reply(self, token: int, result: StreamResult) -> Iterator[None]:
@@ -246,21 +203,25 @@ class SwimCore:
         assert on_reply is not None, "each stream is answered exactly once"
         return on_reply(result)
 
-    def refuses_stream(self, data: bytes) -> bool:
-        return self._envelope.refuses_stream(data)
-
     # Requests of the layers above.
 
     def join(self, address: Address) -> int:
+        """Start a push/pull with a node. Returns the token that `JoinFinished` will carry."""
         return self._exchange.join(address)
 
     def rejoin(self, address: Address) -> None:
         self._exchange.rejoin(address)
 
     def leave(self) -> None:
+        """Announce that this node leaves. `LeaveSent` follows when that was sent often enough.
+
+        The caller needs its own timeout, and must keep the core running while other nodes may still
+        probe it.
+        """
         self._precedence.leave()
 
     def update_meta(self, meta: bytes) -> None:
+        """Change this node's meta. Raises `TooLarge` beyond `META_BYTES_MAX`."""
         self._precedence.change_meta(_validate_meta(meta))
 
     def forget(self, name: str) -> None:
@@ -270,16 +231,7 @@ class SwimCore:
             self._context.nodes.drop(entry)
 
     def send_user(self, address: Address, data: bytes) -> None:
-        self._context.send_user(address, data)
-
-    def send_user_reliably(self, address: Address, data: bytes) -> None:
-        self._context.open_stream(
-            address,
-            self._context.sealed(encode_user_stream(data)),
-            timeout_ms=self._config.stream_timeout_ms,
-            on_reply=lambda result: iter(()),
-            expects_reply=False,
-        )
+        self._context.send_all(address, [encode_user(data)])
 
     # Outputs and state.
 
@@ -301,6 +253,7 @@ class SwimCore:
 
     @property
     def health_score(self) -> int:
+        """0 is healthy. A node with a higher score waits longer before it suspects another node."""
         return self._context.health.score
 
     def statistics(self) -> dict[str, int]:

@@ -21,6 +21,8 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import TypeAlias
 
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
@@ -59,6 +61,9 @@ _STORM_NODES_MIN = 8
 #: Pools up to this size use the configured interval, larger ones a longer interval.
 _UNSCALED_NODES = 32
 
+#: The merged reply of a push/pull, or why it failed.
+_Outcome: TypeAlias = PushPull | RemoteProtocolError
+
 
 class Exchange:
     def __init__(self, context: SwimContext, precedence: Precedence) -> None:
@@ -82,7 +87,7 @@ class Exchange:
         now_ms = self._context.now_ms
         while self._confirmations and self._confirmations[0][0] <= now_ms:
             _, address = self._confirmations.popleft()
-            self._confirm(address)
+            self._open(address, partial(self._confirm, address), join=False)
         is_after_storm = now_ms >= self._after_storm_ms
         if is_after_storm:
             self._after_storm_ms = math.inf
@@ -106,59 +111,44 @@ class Exchange:
             1, lambda node: node.state is NodeState.ALIVE and context.is_other(node)
         )
         for peer in peers:
-            self._open(peer.address, join=False, finished=self._log_failure(peer.address))
+            self._open(peer.address, partial(self._log_failure, peer.address), join=False)
 
     # Joining.
 
     def join(self, address: Address) -> int:
         """Start a join. Returns the token that `JoinFinished` will carry."""
 
-        def finished(error: str | None, _: PushPull | None) -> None:
+        def finished(result: _Outcome) -> None:
+            error = None if isinstance(result, PushPull) else str(result)
             self._context.outputs.append(JoinFinished(token, address, error))
             if error is None:
-                due_ms = self._context.now_ms + _CONFIRM_AFTER_MS
-                self._confirmations.append((due_ms, address))
+                self._confirmations.append((self._context.now_ms + _CONFIRM_AFTER_MS, address))
 
-        token = self._open(address, join=True, finished=finished)
+        token = self._open(address, finished, join=True)
         return token
 
     def rejoin(self, address: Address) -> None:
-        self._open(address, join=True, finished=self._log_failure(address))
+        self._open(address, partial(self._log_failure, address), join=True)
 
-    def _confirm(self, address: Address) -> None:
+    def _confirm(self, address: Address, result: _Outcome) -> None:
         name = self._context.name
+        if isinstance(result, PushPull) and all(node.name != name for node in result.nodes):
+            self._context.outputs.append(JoinUnconfirmed(address))
 
-        def finished(error: str | None, reply: PushPull | None) -> None:
-            if reply is not None and all(node.name != name for node in reply.nodes):
-                self._context.outputs.append(JoinUnconfirmed(address))
+    def _log_failure(self, address: Address, result: _Outcome) -> None:
+        if not isinstance(result, PushPull):
+            text = f"push/pull failed: address={address[0]}:{address[1]} error={result}"
+            self._context.note(text, is_warning=False)
 
-        self._open(address, join=False, finished=finished)
-
-    def _log_failure(self, address: Address) -> Callable[[str | None, PushPull | None], None]:
-        def finished(error: str | None, _: PushPull | None) -> None:
-            if error is not None:
-                host, port = address
-                self._context.note(
-                    f"push/pull failed: address={host}:{port} error={error}", is_warning=False
-                )
-
-        return finished
-
-    def _open(
-        self,
-        address: Address,
-        *,
-        join: bool,
-        finished: Callable[[str | None, PushPull | None], None],
-    ) -> int:
+    def _open(self, address: Address, finished: Callable[[_Outcome], None], *, join: bool) -> int:
         def replied(result: StreamResult) -> Iterator[None]:
             try:
                 reply = _validate_reply(result)
                 yield from self._merge(reply, join=join)
             except RemoteProtocolError as problem:
-                finished(str(problem), None)
+                finished(problem)
             else:
-                finished(None, reply)
+                finished(reply)
 
         return self._context.open_stream(
             address,
@@ -263,22 +253,15 @@ def validate_versions(spoken: Iterable[tuple[NodeState, Versions]]) -> None:
     alive = [versions for state, versions in everybody if state is NodeState.ALIVE]
     if not alive:
         return
-    lower = (
-        max(versions.protocol_min for versions in alive),
-        min(versions.protocol_max for versions in alive),
-    )
-    upper = (
-        max(versions.delegate_min for versions in alive),
-        min(versions.delegate_max for versions in alive),
-    )
+    swim = max(each.protocol_min for each in alive), min(each.protocol_max for each in alive)
+    serf = max(each.delegate_min for each in alive), min(each.delegate_max for each in alive)
     for _, versions in everybody:
-        if not lower[0] <= versions.protocol_current <= lower[1]:
-            raise RemoteProtocolError(
-                f"a node speaks protocol version {versions.protocol_current}"
-                f" but others understand {lower[0]} to {lower[1]}"
-            )
-        if not upper[0] <= versions.delegate_current <= upper[1]:
-            raise RemoteProtocolError(
-                f"a node speaks Serf protocol version {versions.delegate_current}"
-                f" but others understand {upper[0]} to {upper[1]}"
-            )
+        _validate_version("protocol", versions.protocol_current, *swim)
+        _validate_version("Serf protocol", versions.delegate_current, *serf)
+
+
+def _validate_version(layer: str, version: int, least: int, most: int) -> None:
+    if not least <= version <= most:
+        raise RemoteProtocolError(
+            f"a node speaks {layer} version {version} but others understand {least} to {most}"
+        )

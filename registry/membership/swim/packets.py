@@ -14,6 +14,7 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 
 import msgspec
 
@@ -78,6 +79,7 @@ class OuterLayerError(RemoteProtocolError):
     """A layer around a stream's message cannot be removed. The sender gets this text as reply."""
 
 
+@dataclass(frozen=True, slots=True)
 class Envelope:
     """Adds and removes the layers, as configured for this node.
 
@@ -85,37 +87,28 @@ class Envelope:
     switches off, then `encrypts_outgoing` is turned on, then `verifies_incoming` (2.6).
     """
 
-    def __init__(
-        self,
-        *,
-        keyring: Keyring | None = None,
-        compresses: bool = True,
-        verifies_incoming: bool = True,
-        encrypts_outgoing: bool = True,
-    ) -> None:
-        self._keyring = keyring
-        self._compresses = compresses
-        self._verifies_incoming = verifies_incoming
-        self._encrypts_outgoing = encrypts_outgoing and keyring is not None
+    keyring: Keyring | None = None
+    compresses: bool = True
+    verifies_incoming: bool = True
+    encrypts_outgoing: bool = True
 
     @property
     def overhead_bytes(self) -> int:
         """Number of bytes that encryption adds to a packet."""
-        return crypto.OVERHEAD_BYTES if self._encrypts_outgoing else 0
+        return crypto.OVERHEAD_BYTES if self.keyring and self.encrypts_outgoing else 0
 
     # Packets.
 
     def seal_packet(self, messages: Sequence[bytes], *, with_crc: bool) -> bytes:
         data = messages[0] if len(messages) == 1 else compound(messages)
-        if self._compresses:
+        if self.compresses:
             compressed = compress(data)
             if len(compressed) < len(data):
                 data = compressed
         if with_crc:
             data = add_crc(data)
-        if self._encrypts_outgoing:
-            assert self._keyring is not None
-            data = self._keyring.encrypt(data)
+        if self.keyring and self.encrypts_outgoing:
+            data = self.keyring.encrypt(data)
         return data
 
     def open_packet(self, data: bytes) -> Iterator[bytes]:
@@ -126,52 +119,43 @@ class Envelope:
         return _unwrap(data, _NESTING_MAX, _ByteBudget(_PACKET_WORK_BYTES_MAX))
 
     def _decrypt_packet(self, data: bytes) -> bytes:
-        if self._keyring is None:
+        if self.keyring is None:
             return data
         try:
-            return self._keyring.decrypt(data)
+            return self.keyring.decrypt(data)
         except RemoteProtocolError:
-            if self._verifies_incoming:
+            if self.verifies_incoming:
                 raise
             return data
 
     # Streams.
 
     def seal_stream(self, message: bytes) -> bytes:
-        if self._compresses:
+        if self.compresses:
             message = compress(message)
-        if self._encrypts_outgoing:
-            assert self._keyring is not None
-            message = encrypt_stream(message, self._keyring)
+        if self.keyring and self.encrypts_outgoing:
+            message = encrypt_stream(message, self.keyring)
         return message
 
     def refuses_stream(self, data: bytes) -> bool:
         """Whether a stream that begins with `data` must be refused, whatever follows."""
         is_encrypted = data[:1] == bytes([MessageType.ENCRYPT])
-        if self._keyring is None:
+        if self.keyring is None:
             return is_encrypted
-        return self._verifies_incoming and not is_encrypted
+        return self.verifies_incoming and not is_encrypted
 
     def open_stream(self, data: bytes) -> bytes:
         """Return the message. Raises `OuterLayerError`, whose text is the reply to the sender."""
+        if self.refuses_stream(data):
+            raise OuterLayerError(PLAIN_REFUSED if self.keyring else ENCRYPTED_REFUSED)
         try:
-            data = self._decrypt_stream(data)
+            if self.keyring and data[:1] == bytes([MessageType.ENCRYPT]):
+                data = self.keyring.decrypt(data[5:], associated=data[:5])
             if data[:1] == bytes([MessageType.COMPRESS]):
                 data = _decompress(data, STREAM_BYTES_MAX)
-        except OuterLayerError:
-            raise
         except RemoteProtocolError as problem:
             raise OuterLayerError(str(problem)) from problem
         return data
-
-    def _decrypt_stream(self, data: bytes) -> bytes:
-        if data[:1] != bytes([MessageType.ENCRYPT]):
-            if self._keyring is not None and self._verifies_incoming:
-                raise OuterLayerError(PLAIN_REFUSED)
-            return data
-        if self._keyring is None:
-            raise OuterLayerError(ENCRYPTED_REFUSED)
-        return self._keyring.decrypt(data[5:], associated=data[:5])
 
 
 class _ByteBudget:

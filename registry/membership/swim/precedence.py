@@ -67,14 +67,14 @@ class Precedence:
             context.now_ms,
         )
         context.nodes.add(entry)
-        self._broadcast_alive(entry)
+        self._broadcast(entry, self.own_alive_message())
         context.delegate.node_joined(entry.view())
 
     def change_meta(self, meta: bytes) -> None:
         entry = self._context.myself
         entry.meta = meta
         entry.incarnation = _next_incarnation(entry.incarnation)
-        self._broadcast_alive(entry)
+        self._broadcast(entry, self.own_alive_message())
         self._context.delegate.node_updated(entry.view())
 
     def leave(self) -> None:
@@ -91,7 +91,8 @@ class Precedence:
             context.outputs.append(LeaveSent())
 
     def own_alive_message(self) -> Alive:
-        return _alive(self._context.myself)
+        entry = self._context.myself
+        return Alive(entry.incarnation, entry.name, entry.address, entry.meta, entry.versions)
 
     def _refute(self, entry: NodeEntry, incarnation: int) -> None:
         """Refute a report about this node that carries `incarnation`."""
@@ -99,7 +100,7 @@ class Precedence:
         entry.incarnation = _next_incarnation(incarnation if is_ahead else entry.incarnation)
         # An accused node was probably slow to answer, so its own view of others is in doubt too.
         self._context.health.change(1)
-        self._broadcast_alive(entry)
+        self._broadcast(entry, self.own_alive_message())
 
     # Alive.
 
@@ -258,9 +259,7 @@ class Precedence:
     def dead(self, message: Dead) -> None:
         context = self._context
         entry = context.nodes.get(message.node)
-        if entry is None or _is_outdated(message, entry):
-            return
-        if entry.is_gone:
+        if entry is None or _is_outdated(message, entry) or entry.is_gone:
             return
         if not context.is_other(entry) and not context.is_leaving:
             self._refute(entry, message.incarnation)
@@ -277,9 +276,6 @@ class Precedence:
             self.alive(entry.alive_elsewhere)
 
     # Spreading.
-
-    def _broadcast_alive(self, entry: NodeEntry) -> None:
-        self._broadcast(entry, _alive(entry))
 
     def _broadcast(self, entry: NodeEntry, message: Encodable) -> Broadcast:
         return self._context.queue.add(entry.name, encode(message))
@@ -310,10 +306,6 @@ def is_newer(incarnation: int, than: int) -> bool:
 
 def _next_incarnation(incarnation: int) -> int:
     return (incarnation + 1) % _INCARNATIONS or 1  # 0 marks a node that was never heard
-
-
-def _alive(entry: NodeEntry) -> Alive:
-    return Alive(entry.incarnation, entry.name, entry.address, entry.meta, entry.versions)
 
 
 def _claimed_node(message: Alive) -> SwimNode:

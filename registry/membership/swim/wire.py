@@ -274,11 +274,6 @@ def encode_user(data: bytes) -> bytes:
     return bytes([MessageType.USER]) + data
 
 
-def encode_user_stream(data: bytes) -> bytes:
-    """Return a user message for a stream, which has its length in front."""
-    return bytes([MessageType.USER]) + pack({"UserMsgLen": len(data)}) + data
-
-
 def encode_push_pull(message: PushPull) -> bytes:
     header = PushPullHeader(len(message.nodes), len(message.user_state), message.join)
     parts = [bytes([MessageType.PUSH_PULL]), pack(to_map(header))]

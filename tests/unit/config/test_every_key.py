@@ -32,12 +32,10 @@ from registry.config.unsupported import REFUSED as REFUSED_KEYS
 from registry.config.web_ui import serves_ui
 from registry.dns.rules import Rules
 from registry.errors import ConfigError
-from registry.membership.merge_rules import OpenRules
 
 TESTS = Path(__file__).parents[2]
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))
 
-RULES = OpenRules()
 METRICS = Metrics(prefix="x", host="", filters=(), filter_default=True)
 
 #: Values by kind of key, for keys that are not in `SAMPLES`.
@@ -196,7 +194,7 @@ def parts(loaded: LoadedConfig) -> dict[str, Any]:
     return {
         "definitions": (loaded.services, loaded.checks, loaded.watches),
         # Rules cannot be compared; they are made of values that are compared here anyway.
-        "gossip": [replace(make(*arguments), rules=RULES) for make in (lan_settings, wan_settings)],
+        "gossip": [replace(make(*arguments), rules=None) for make in (lan_settings, wan_settings)],
         "certificates of checks": client_tls(config),
         "joining": join_plans(config),
         "catalog": node_registration(config, "id"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from registry.membership.serf.intents import INTENTS_MAX, IntentKind, RecentIntents
+from registry.membership.serf.member_table import INTENTS_MAX, IntentKind, RecentIntents
 
 MINUTE_MS = 60_000
 

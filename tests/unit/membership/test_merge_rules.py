@@ -6,7 +6,9 @@ import msgspec
 import pytest
 
 from registry.membership.agent_tags import AgentTags
-from registry.membership.merge_rules import LanRules, OpenRules, WanRules
+from registry.membership.merge_rules import LanRules, wan_merge_error
+from registry.membership.settings import PoolSettings
+from registry.state.regexp import compile_pattern
 from registry.values.members import Member, MemberStatus
 
 CLIENT = AgentTags(node_id="id-1", datacenter="dc1", build="1.8.4")
@@ -114,15 +116,16 @@ def test_server_tags(changes: dict[str, int], wan: bool, expected: dict[str, str
     ],
 )
 def test_lan_rules(members: list[Member], objection: str | None) -> None:
-    assert RULES.objection(members) == objection
+    assert RULES(members) == objection
 
 
 def test_wan_rules() -> None:
     server = member("s1.dc2", SERVER.to_tags(wan=True), dc="dc2")
-    assert WanRules().objection([server]) is None
+    assert wan_merge_error([server]) is None
     client = member("c", CLIENT.to_tags())
-    assert WanRules().objection([server, client]) == "Member 'c' is not a server"
+    assert wan_merge_error([server, client]) == "Member 'c' is not a server"
 
 
 def test_open_rules() -> None:
-    assert OpenRules().objection([member("x", {})]) is None
+    settings = PoolSettings(name="a", tags={}, bind=("", 0), compile_pattern=compile_pattern)
+    assert settings.merge_error([member("x", {})]) is None

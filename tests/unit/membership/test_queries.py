@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from registry.membership.serf.queries import (
-    IDS_PER_SLOT_MAX,
-    OpenQuery,
-    QueryBuffer,
-    default_timeout_ms,
-)
+from registry.membership.serf.clocks import MESSAGES_PER_SLOT_MAX, SeenMessages
+from registry.membership.serf.queries import OpenQuery, default_timeout_ms
 
 
 def test_a_repeated_query_is_recognized_by_its_id() -> None:
-    buffer = QueryBuffer(512)
+    buffer = SeenMessages(512)
     assert buffer.admit(3, 77)
     assert not buffer.admit(3, 77)
     assert buffer.admit(3, 78)
@@ -21,22 +17,22 @@ def test_a_repeated_query_is_recognized_by_its_id() -> None:
 
 
 def test_old_queries_are_dropped() -> None:
-    buffer = QueryBuffer(8)
+    buffer = SeenMessages(8)
     buffer.admit(20, 1)
     assert [buffer.admit(time, 1) for time in (12, 13)] == [False, True]
-    buffer.least_time = 18
+    buffer.ignore_before(18)
     assert [buffer.admit(time, 2) for time in (17, 18)] == [False, True]
 
 
 def test_a_later_time_replaces_the_slot() -> None:
-    buffer = QueryBuffer(8)
+    buffer = SeenMessages(8)
     buffer.admit(1, 77)
     assert buffer.admit(9, 77)
 
 
 def test_a_flood_with_one_lamport_time_is_limited() -> None:
-    buffer = QueryBuffer(512)
-    assert sum(buffer.admit(1, query_id) for query_id in range(2000)) == IDS_PER_SLOT_MAX
+    buffer = SeenMessages(512)
+    assert sum(buffer.admit(1, query_id) for query_id in range(2000)) == MESSAGES_PER_SLOT_MAX
 
 
 def test_each_node_acknowledges_once_and_answers_once() -> None:

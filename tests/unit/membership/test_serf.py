@@ -11,11 +11,9 @@ from msgspec import structs
 from registry.errors import LocalProtocolError, TimedOut, TooLarge
 from registry.membership.addresses import Address
 from registry.membership.interfaces import LogNotice
-from registry.membership.merge_rules import WanRules
-from registry.membership.serf.config import SerfConfig
+from registry.membership.merge_rules import wan_merge_error
 from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.core import SerfCore
-from registry.membership.serf.member_table import MemberTable
 from registry.membership.serf.messages import (
     JoinIntent,
     KeyRequest,
@@ -31,8 +29,14 @@ from registry.membership.serf.messages import (
     encode_coordinate,
     encode_tags,
 )
-from registry.membership.serf.query_handling import NewQuery
-from registry.membership.serf.snapshot import SnapshotLog, SnapshotState
+from registry.membership.serf.queries import NewQuery
+from registry.membership.serf.snapshot import (
+    EVENT_CLOCK,
+    MEMBER_CLOCK,
+    QUERY_CLOCK,
+    SnapshotLog,
+    SnapshotState,
+)
 from registry.membership.serf.values import (
     Deliver,
     Left,
@@ -42,6 +46,7 @@ from registry.membership.serf.values import (
     SerfOutput,
     UserEvent,
 )
+from registry.membership.settings import PoolSettings
 from registry.membership.swim.wire import NodeState, SwimNode
 from registry.state.regexp import compile_pattern
 from registry.values.coordinates import Coordinate
@@ -88,20 +93,17 @@ class Alpha:
         seed: int = 1,
     ) -> None:
         self.lower = Lower()
-        context = SerfContext(
-            config=SerfConfig(),
+        settings = PoolSettings(
             name="alpha",
-            address=ALPHA.address,
             tags={"role": "web"},
-            rng=random.Random(seed),
+            bind=ALPHA.address,
             compile_pattern=compile_pattern,
-            members=MemberTable(recent_intent_timeout_ms=300_000),
-            lower=self.lower,
-            gossip_interval_ms=200,
+            rules=wan_merge_error,
         )
-        self.core = SerfCore(
-            context, rules=WanRules(), retransmit_mult=4, snapshot=snapshot, previous=previous
+        context = SerfContext(
+            settings, ALPHA.address, self.lower, random.Random(seed), snapshot=snapshot
         )
+        self.core = SerfCore(context, previous)
         self.core.node_joined(ALPHA)
         self.core.node_joined(BETA)
         self.core.take_output()
@@ -166,7 +168,7 @@ def test_clocks_catch_up_with_a_received_state() -> None:
 
 def test_a_join_can_ignore_old_events() -> None:
     alpha = Alpha()
-    alpha.core.ignore_old_events(ignore=True)
+    alpha.core.events.ignores_old = True
     alpha.core.merge_remote_state(encode(State(1, {}, (), 8, (), 1)), join=True)
     assert alpha.hear(encode(UserEventMessage(7, "old"))) == []
     assert alpha.hear(encode(UserEventMessage(8, "new"))) == [Deliver(UserEvent(8, "new"))]
@@ -270,8 +272,8 @@ def test_a_member_that_failed_long_ago_is_forgotten() -> None:
 def test_each_step_of_a_leave_has_a_timeout() -> None:
     """The intent is never sent, and the SWIM layer never reports that it has left."""
     alpha = Alpha()
-    alpha.core.leave()
-    alpha.core.leave()  # has no effect
+    alpha.core.leaving.begin()
+    alpha.core.leaving.begin()  # has no effect
     assert alpha.core.phase is MemberPhase.LEAVING
     assert alpha.core.local_member.status is MemberStatus.LEAVING
     assert alpha.pass_time(4_999) == []
@@ -281,13 +283,13 @@ def test_each_step_of_a_leave_has_a_timeout() -> None:
     alpha.pass_time(10_000)
     assert alpha.pass_time(12_999) == []
     assert alpha.pass_time(13_000) == [Left()]
-    alpha.core.swim_left()  # too late, has no effect
+    alpha.core.leaving.swim_left()  # too late, has no effect
     assert alpha.pass_time(60_000) == []
 
 
 def test_a_leave_continues_as_soon_as_the_intent_was_sent() -> None:
     alpha = Alpha()
-    alpha.core.leave()
+    alpha.core.leaving.begin()
     intents = [decode(data) for _ in range(4) for data in alpha.core.broadcasts(1400, 3)]
     assert intents == [LeaveIntent(1, "alpha")] * 4
     alpha.pass_time(1)
@@ -298,21 +300,21 @@ def test_a_leave_intent_also_goes_to_members_that_seem_failed() -> None:
     """They may be alive, if this member was too slow to hear them."""
     alpha = Alpha()
     alpha.core.node_left(structs.replace(BETA, state=NodeState.DEAD))
-    alpha.core.leave()
+    alpha.core.leaving.begin()
     assert alpha.core.broadcasts(1400, 3) == [encode(LeaveIntent(1, "alpha"))]
 
 
 def test_no_leave_intent_is_sent_if_gossip_has_no_receiver() -> None:
     alpha = Alpha()
     alpha.lower.has_hearers = False
-    alpha.core.leave()
+    alpha.core.leaving.begin()
     assert alpha.core.broadcasts(1400, 3) == []
     assert alpha.lower.leaves == 1
 
 
 def test_a_leaving_member_does_not_refute_its_leave() -> None:
     alpha = Alpha()
-    alpha.core.leave()
+    alpha.core.leaving.begin()
     alpha.hear(encode(LeaveIntent(9, "alpha")))
     assert alpha.core.local_member.status is MemberStatus.LEAVING
 
@@ -328,9 +330,9 @@ def test_a_false_leave_intent_is_refuted_by_a_later_join_intent() -> None:
 
 def test_packets_are_filled_with_intents_then_queries_then_events() -> None:
     alpha = Alpha()
-    alpha.core.user_event("deploy", b"", coalesce=False)
-    alpha.core.query(NewQuery(name="who"))
-    alpha.core.announce_join()
+    alpha.core.events.fire("deploy", b"", coalesce=False)
+    alpha.core.queries.ask(NewQuery(name="who"))
+    alpha.core.intents.announce_join()
     kinds = [type(decode(data)) for data in alpha.core.broadcasts(1400, 3)]
     assert kinds == [JoinIntent, QueryMessage, UserEventMessage]
     sizes = [len(data) + 3 for data in alpha.core.broadcasts(1400, 3)]
@@ -347,7 +349,7 @@ def test_packets_are_filled_with_intents_then_queries_then_events() -> None:
 def test_an_event_that_is_too_large_is_not_sent(payload_bytes: int, text: str) -> None:
     alpha = Alpha()
     with pytest.raises(TooLarge, match=text):
-        alpha.core.user_event("a-name", b"x" * payload_bytes, coalesce=False)
+        alpha.core.events.fire("a-name", b"x" * payload_bytes, coalesce=False)
     assert alpha.core.broadcasts(1400, 3) == []
 
 
@@ -367,14 +369,14 @@ def test_a_late_or_repeated_answer_is_rejected() -> None:
     alpha = Alpha()
     event = event_of(alpha.hear(query()))
     assert alpha.hear(query()) == []  # a repeat
-    alpha.core.respond(event, b"me")
+    alpha.core.queries.respond(event, b"me")
     assert decode(alpha.lower.sent[0][1]) == QueryResponse(1, 7, "alpha", 0, b"me")
     with pytest.raises(LocalProtocolError):
-        alpha.core.respond(event, b"me again")
+        alpha.core.queries.respond(event, b"me again")
     late = event_of(alpha.hear(query(8)))
     alpha.pass_time(1_001)
     with pytest.raises(TimedOut):
-        alpha.core.respond(late, b"me")
+        alpha.core.queries.respond(late, b"me")
 
 
 def test_a_query_with_the_no_broadcast_flag_is_not_gossiped_on() -> None:
@@ -393,7 +395,7 @@ def test_a_query_for_other_members_is_gossiped_on_but_not_delivered() -> None:
 
 def test_answers_without_an_open_query_are_dropped() -> None:
     alpha = Alpha()
-    query_id = alpha.core.query(NewQuery(name="who", timeout_ms=1_000))
+    query_id = alpha.core.queries.ask(NewQuery(name="who", timeout_ms=1_000))
     alpha.core.take_output()
     stray = [
         QueryResponse(1, query_id ^ 1, "beta"),
@@ -402,14 +404,14 @@ def test_answers_without_an_open_query_are_dropped() -> None:
     assert alpha.hear(*(encode(response) for response in stray)) == []
     answer = encode(QueryResponse(1, query_id, "beta", 0, b"me"))
     assert alpha.hear(answer, answer) == [QueryAnswer(query_id, "beta", b"me")]
-    alpha.core.close_query(query_id)
+    alpha.core.queries.close(query_id)
     assert alpha.hear(encode(QueryResponse(1, query_id, "gamma"))) == []
 
 
 def test_an_answer_too_long_to_be_relayed_is_still_sent_directly() -> None:
     alpha = Alpha()
     event = event_of(alpha.hear(query(relay_factor=1)))
-    alpha.core.respond(event, b"x" * 950)
+    alpha.core.queries.respond(event, b"x" * 950)
     assert [address for address, _ in alpha.lower.sent] == [BETA.address]
     assert any(isinstance(output, LogNotice) for output in alpha.core.take_output())
 
@@ -425,7 +427,7 @@ def test_a_conflict_query_is_answered_with_the_known_member_or_none() -> None:
 
 
 def test_a_restart_continues_where_the_last_run_ended() -> None:
-    alpha = Alpha(previous=SnapshotState({}, 4, 6, 8))
+    alpha = Alpha(previous=SnapshotState({}, {MEMBER_CLOCK: 4, EVENT_CLOCK: 6, QUERY_CLOCK: 8}))
     statistics = alpha.core.statistics()
     assert [statistics[f"{name}_time"] for name in ("member", "event", "query")] == [5, 7, 9]
     assert alpha.hear(encode(UserEventMessage(6, "heard before"))) == []
@@ -435,7 +437,7 @@ def test_a_restart_continues_where_the_last_run_ended() -> None:
 def test_the_snapshot_records_facts_for_the_next_run() -> None:
     snapshot = SnapshotLog(SnapshotState(), 0, rejoin_after_leave=False)
     alpha = Alpha(snapshot=snapshot)
-    alpha.core.announce_join()
+    alpha.core.intents.announce_join()
     alpha.hear(encode(UserEventMessage(3, "deploy")), query())
     alpha.core.node_updated(BETA)
     alpha.core.node_left(BETA)

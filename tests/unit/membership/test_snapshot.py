@@ -9,7 +9,10 @@ import pytest
 
 from registry.membership.serf.snapshot import (
     COMPACT_BYTES_MIN,
+    EVENT_CLOCK,
     FLUSH_INTERVAL_MS,
+    MEMBER_CLOCK,
+    QUERY_CLOCK,
     SnapshotLog,
     SnapshotState,
     SnapshotWrite,
@@ -24,12 +27,7 @@ def test_recorded_files_replay(name: str) -> None:
     fact = json.loads((VECTORS / f"{name}.json").read_text())
     state, strange = replay(fact["text"].splitlines())
     assert state.alive == fact["replayed"]["alive"]
-    clocks = {
-        "clock": state.clock,
-        "event-clock": state.event_clock,
-        "query-clock": state.query_clock,
-    }
-    assert clocks == fact["replayed"]["clocks"]
+    assert state.clocks == fact["replayed"]["clocks"]
     assert strange == []
 
 
@@ -43,7 +41,7 @@ def test_a_leave_is_ignored_if_the_agent_rejoins_after_leaving() -> None:
     assert replay(lines)[0] == SnapshotState()
     state, _ = replay(lines, rejoin_after_leave=True)
     assert state.alive == {"beta": "10.0.0.1:8301"}
-    assert state.clock == 9
+    assert state.clocks[MEMBER_CLOCK] == 9
 
 
 @pytest.mark.parametrize(
@@ -73,7 +71,7 @@ def log(size_bytes: int = 0, **options: bool) -> SnapshotLog:
 def test_lines_are_collected_before_they_are_written() -> None:
     snapshot = log()
     snapshot.alive("beta", "10.0.0.2:8301", 1000)
-    snapshot.clock(3, 1100)
+    snapshot.clock(MEMBER_CLOCK, 3, 1100)
     assert snapshot.next_deadline_ms == 1000 + FLUSH_INTERVAL_MS
     assert snapshot.take_write(1499) is None
     written = snapshot.take_write(1500)
@@ -85,9 +83,9 @@ def test_only_changes_are_recorded() -> None:
     snapshot = log()
     snapshot.not_alive("nobody", 0)
     for time in (3, 3, 2):
-        snapshot.clock(time, 0)
-        snapshot.event_clock(time, 0)
-        snapshot.query_clock(time, 0)
+        snapshot.clock(MEMBER_CLOCK, time, 0)
+        snapshot.clock(EVENT_CLOCK, time, 0)
+        snapshot.clock(QUERY_CLOCK, time, 0)
     written = snapshot.take_write(500)
     assert written is not None
     assert written.text == "clock: 3\nevent-clock: 3\nquery-clock: 3\n"
@@ -101,10 +99,10 @@ def test_a_leave_is_written_at_once_and_only_the_clock_follows() -> None:
     assert snapshot.take_write(10) == SnapshotWrite("alive: beta 10.0.0.2:8301\nleave\n", sync=True)
     snapshot.alive("gamma", "10.0.0.3:8301", 20)
     snapshot.not_alive("beta", 20)
-    snapshot.event_clock(7, 20)
-    snapshot.query_clock(7, 20)
+    snapshot.clock(EVENT_CLOCK, 7, 20)
+    snapshot.clock(QUERY_CLOCK, 7, 20)
     assert snapshot.next_deadline_ms is None
-    snapshot.clock(7, 20)
+    snapshot.clock(MEMBER_CLOCK, 7, 20)
     assert snapshot.take_write(520) == SnapshotWrite("clock: 7\n")
 
 
@@ -124,11 +122,11 @@ def test_the_written_lines_replay_to_the_same_state(rejoin: bool) -> None:
 def test_a_long_file_is_rewritten() -> None:
     snapshot = log(size_bytes=COMPACT_BYTES_MIN)
     snapshot.alive("beta", "10.0.0.2:8301", 0)
-    snapshot.clock(5, 0)
+    snapshot.clock(MEMBER_CLOCK, 5, 0)
     written = snapshot.take_write(500)
     text = "alive: beta 10.0.0.2:8301\nclock: 5\nevent-clock: 0\nquery-clock: 0\n"
     assert written == SnapshotWrite(text, replace=True, sync=True)
-    snapshot.clock(6, 600)
+    snapshot.clock(MEMBER_CLOCK, 6, 600)
     assert snapshot.take_write(1100) == SnapshotWrite("clock: 6\n")
 
 

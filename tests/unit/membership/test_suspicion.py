@@ -5,29 +5,30 @@ from __future__ import annotations
 import pytest
 
 from registry.membership.swim.awareness import Awareness
-from registry.membership.swim.config import SwimConfig
+from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.membership.swim.suspicion import Suspicion, SuspicionLimits
+from support.gossip_profiles import CONSUL_DEV, SERF_LOCAL, SERF_WAN
 
 
 @pytest.mark.parametrize(
     ("config", "node_count", "expected"),
     [
-        pytest.param(SwimConfig.local(), 4, (1, 3000, 18_000, 3000), id="local-4"),
-        pytest.param(SwimConfig.local(), 2, (0, 3000, 18_000, 3000), id="local-2"),
-        pytest.param(SwimConfig.local(), 200, (1, 6903, 41_418, 5250), id="local-200"),
-        pytest.param(SwimConfig.lan(), 3, (0, 4000, 24_000, 4000), id="lan-3"),
-        pytest.param(SwimConfig.lan(), 4, (2, 4000, 24_000, 4000), id="lan-4"),
-        pytest.param(SwimConfig.lan(), 10, (2, 4000, 24_000, 4000), id="lan-10"),
-        pytest.param(SwimConfig.lan(), 55, (2, 6960, 41_760, 6960), id="lan-55"),
-        pytest.param(SwimConfig.lan(), 100, (2, 8000, 48_000, 7000), id="lan-100"),
-        pytest.param(SwimConfig.lan(), 200, (2, 9204, 55_224, 7000), id="lan-200"),
-        pytest.param(SwimConfig.lan(), 1000, (2, 12_000, 72_000, 7000), id="lan-1000"),
-        pytest.param(SwimConfig.lan(), 100_000, (2, 20_000, 120_000, 7200), id="lan-100000"),
-        pytest.param(SwimConfig.wan(), 10, (4, 30_000, 180_000, 30_000), id="wan-10"),
-        pytest.param(SwimConfig.wan(), 100, (4, 60_000, 360_000, 52_500), id="wan-100"),
-        pytest.param(SwimConfig.consul_dev(), 10, (1, 300, 1800, 300), id="dev-10"),
+        pytest.param(SERF_LOCAL.swim, 4, (1, 3000, 18_000, 3000), id="local-4"),
+        pytest.param(SERF_LOCAL.swim, 2, (0, 3000, 18_000, 3000), id="local-2"),
+        pytest.param(SERF_LOCAL.swim, 200, (1, 6903, 41_418, 5250), id="local-200"),
+        pytest.param(SwimConfig(), 3, (0, 4000, 24_000, 4000), id="lan-3"),
+        pytest.param(SwimConfig(), 4, (2, 4000, 24_000, 4000), id="lan-4"),
+        pytest.param(SwimConfig(), 10, (2, 4000, 24_000, 4000), id="lan-10"),
+        pytest.param(SwimConfig(), 55, (2, 6960, 41_760, 6960), id="lan-55"),
+        pytest.param(SwimConfig(), 100, (2, 8000, 48_000, 7000), id="lan-100"),
+        pytest.param(SwimConfig(), 200, (2, 9204, 55_224, 7000), id="lan-200"),
+        pytest.param(SwimConfig(), 1000, (2, 12_000, 72_000, 7000), id="lan-1000"),
+        pytest.param(SwimConfig(), 100_000, (2, 20_000, 120_000, 7200), id="lan-100000"),
+        pytest.param(SERF_WAN.swim, 10, (4, 30_000, 180_000, 30_000), id="wan-10"),
+        pytest.param(SERF_WAN.swim, 100, (4, 60_000, 360_000, 52_500), id="wan-100"),
+        pytest.param(CONSUL_DEV.swim, 10, (1, 300, 1800, 300), id="dev-10"),
         # Its probe interval is as short as its gossip interval, so more accusers save no time.
-        pytest.param(SwimConfig.consul_dev(), 200, (1, 690, 4140, 690), id="dev-200"),
+        pytest.param(CONSUL_DEV.swim, 200, (1, 690, 4140, 690), id="dev-200"),
     ],
 )
 def test_the_suspicion_limits_of_each_profile(
@@ -87,10 +88,10 @@ def test_the_score_stays_within_its_bounds() -> None:
 
 def test_the_profiles_have_the_documented_values() -> None:
     lan, wan, local, dev = (
-        SwimConfig.lan(),
-        SwimConfig.wan(),
-        SwimConfig.local(),
-        SwimConfig.consul_dev(),
+        SwimConfig(),
+        SERF_WAN.swim,
+        SERF_LOCAL.swim,
+        CONSUL_DEV.swim,
     )
 
     def row(name: str) -> list[int]:
@@ -109,5 +110,5 @@ def test_the_profiles_have_the_documented_values() -> None:
     assert row("push_pull_interval_ms") == [30_000, 60_000, 15_000, 30_000]
     assert row("stream_timeout_ms") == [10_000, 30_000, 1000, 10_000]
     assert row("dead_node_reclaim_ms") == [0, 0, 0, 30_000]
-    assert SwimConfig.consul_lan().dead_node_reclaim_ms == 30_000
-    assert SwimConfig.consul_wan().gossip_nodes == 3
+    assert LAN_SWIM.dead_node_reclaim_ms == 30_000
+    assert WAN_SWIM.gossip_nodes == 3

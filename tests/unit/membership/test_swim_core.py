@@ -44,8 +44,9 @@ from registry.membership.swim.wire import (
     encode,
     encode_push_pull,
     encode_user,
-    encode_user_stream,
 )
+from support.gossip_profiles import CONSUL_DEV
+from support.gossip_streams import encode_user_stream, receive_stream_request, stream_reply
 from support.swim import RecordingDelegate, SwimPool
 
 SOMEBODY = ("10.0.0.9", 8301)
@@ -142,10 +143,10 @@ def test_no_packet_makes_the_core_raise(datagrams: list[bytes], is_encrypted: bo
 @given(streams, st.booleans())
 def test_no_stream_makes_the_core_raise(data: bytes, is_encrypted: bool) -> None:
     core, _ = started(key=KEY if is_encrypted else None)
-    core.receive_stream_request(data, SOMEBODY, 1)
+    receive_stream_request(core, data, 1)
     core.join(SOMEBODY)
     (opened,) = [output for output in core.take_output() if isinstance(output, OpenStream)]
-    core.stream_reply(opened.token, data, 2)
+    stream_reply(core, opened.token, data, 2)
     finished = [output for output in core.take_output() if isinstance(output, JoinFinished)]
     assert len(finished) == 1
 
@@ -340,18 +341,13 @@ def test_more_messages_than_a_compound_holds_go_in_several_packets() -> None:
     assert counts == [127, 127, 48]
 
 
-def test_user_messages_are_sent_directly_by_packet_or_stream() -> None:
-    core, _ = started()
+def test_user_messages_are_sent_by_packet_and_also_received_by_stream() -> None:
+    core, delegate = started()
     core.send_user(SOMEBODY, b"hello")
-    core.send_user_reliably(SOMEBODY, b"hello")
-    packet, stream = core.take_output()
-    assert packet == SendPacket(SOMEBODY, encode_user(b"hello"))
-    assert isinstance(stream, OpenStream)
-    assert not stream.expects_reply
-    receiver, delegate = started()
-    assert receiver.receive_stream_request(stream.data, SOMEBODY, 1) is None
+    assert core.take_output() == [SendPacket(SOMEBODY, encode_user(b"hello"))]
+    data = Envelope().seal_stream(encode_user_stream(b"hello"))
+    assert receive_stream_request(core, data, 1) is None
     assert delegate.received == [b"hello"]
-    core.stream_reply(stream.token, b"", 2)
 
 
 # Streams.
@@ -360,7 +356,7 @@ def test_user_messages_are_sent_directly_by_packet_or_stream() -> None:
 @pytest.mark.parametrize(("name", "is_answered"), [("me", True), ("", True), ("bob", False)])
 def test_a_ping_by_stream_is_answered_if_it_is_for_this_node(name: str, is_answered: bool) -> None:
     core, _ = started()
-    reply = core.receive_stream_request(encode(Ping(7, name)), SOMEBODY, 1)
+    reply = receive_stream_request(core, encode(Ping(7, name)), 1)
     assert reply == (encode(Ack(7)) if is_answered else None)
 
 
@@ -378,7 +374,7 @@ def test_a_stream_with_the_wrong_encryption_gets_an_error_reply(
     core, _ = started(key=ours)
     peer = Envelope(keyring=Keyring([theirs]) if theirs is not None else None)
     data = peer.seal_stream(encode(Ping(7, "me")))
-    reply = core.receive_stream_request(data, SOMEBODY, 1)
+    reply = receive_stream_request(core, data, 1)
     assert reply is not None
     reader = Envelope(keyring=Keyring([ours]) if ours is not None else None)
     assert isinstance(decode_stream_message(reader.open_stream(reply)), ErrorReply)
@@ -386,8 +382,8 @@ def test_a_stream_with_the_wrong_encryption_gets_an_error_reply(
 
 def test_an_unexpected_message_on_a_stream_gets_no_reply() -> None:
     core, _ = started()
-    assert core.receive_stream_request(encode(Ack(1)), SOMEBODY, 1) is None
-    assert core.receive_stream_request(b"\x00\xc1", SOMEBODY, 1) is None
+    assert receive_stream_request(core, encode(Ack(1)), 1) is None
+    assert receive_stream_request(core, b"\x00\xc1", 1) is None
     assert core.statistics()["dropped_stream"] == 2
 
 
@@ -405,7 +401,7 @@ def test_a_join_that_fails_says_why(reply: bytes | None, error: str) -> None:
     core, _ = started()
     token = core.join(SOMEBODY)
     core.take_output()
-    core.stream_reply(token, reply, 1)
+    stream_reply(core, token, reply, 1)
     (finished,) = [o for o in core.take_output() if isinstance(o, JoinFinished)]
     assert finished.token == token
     assert finished.error is not None
@@ -416,7 +412,7 @@ def test_a_failed_push_pull_is_logged() -> None:
     core, _ = started()
     core.rejoin(SOMEBODY)
     (stream,) = [o for o in core.take_output() if isinstance(o, OpenStream)]
-    core.stream_reply(stream.token, None, 1)
+    stream_reply(core, stream.token, None, 1)
     (notice,) = core.take_output()
     assert isinstance(notice, LogNotice)
     assert notice.text.startswith("push/pull failed: address=10.0.0.9:8301")
@@ -424,7 +420,7 @@ def test_a_failed_push_pull_is_logged() -> None:
 
 def test_no_ping_by_stream_when_no_time_is_left() -> None:
     """In Consul's development profile the probe timeout is as long as the probe interval."""
-    core, _ = started(SwimConfig.consul_dev())
+    core, _ = started(CONSUL_DEV.swim)
     core.receive_packet(encode(alive("bob")), SOMEBODY, 1)
     for now_ms in (100, 200):
         core.advance(now_ms)
@@ -441,7 +437,7 @@ def test_a_ping_by_stream_without_a_valid_answer_does_not_count(reply: bytes | N
     for now_ms in (1000, 1600):
         core.advance(now_ms)
     (stream,) = [o for o in core.take_output() if isinstance(o, OpenStream)]
-    core.stream_reply(stream.token, reply, 1700)
+    stream_reply(core, stream.token, reply, 1700)
     run_until(core, 3000)
     node = core.node("bob")
     assert node is not None
@@ -517,7 +513,7 @@ def test_a_join_that_our_own_rules_refuse_fails() -> None:
 def test_a_node_without_a_port_gets_our_port() -> None:
     core, _ = started()
     stranger = SwimNode("bob", ("10.0.0.9", 0), b"", 1)
-    core.receive_stream_request(encode_push_pull(PushPull(False, [stranger])), SOMEBODY, 1)
+    receive_stream_request(core, encode_push_pull(PushPull(False, [stranger])), 1)
     node = core.node("bob")
     assert node is not None
     assert node.address == ("10.0.0.9", 8301)
@@ -525,8 +521,8 @@ def test_a_node_without_a_port_gets_our_port() -> None:
 
 def test_the_serf_part_of_a_push_pull_goes_to_the_delegate() -> None:
     core, delegate = started()
-    core.receive_stream_request(encode_push_pull(PushPull(True, [], b"tail")), SOMEBODY, 1)
-    core.receive_stream_request(encode_push_pull(PushPull(False, [])), SOMEBODY, 1)
+    receive_stream_request(core, encode_push_pull(PushPull(True, [], b"tail")), 1)
+    receive_stream_request(core, encode_push_pull(PushPull(False, [])), 1)
     assert delegate.merged == [b"tail"]
 
 
@@ -534,7 +530,7 @@ def test_the_serf_part_of_a_push_pull_goes_to_the_delegate() -> None:
 
 
 def test_a_pool_with_encryption_and_compression_works() -> None:
-    pool = SwimPool(2, config=SwimConfig.lan(), keys=[KEY])
+    pool = SwimPool(2, config=SwimConfig(), keys=[KEY])
     pool.grow(5)
     assert pool.run(10_000, lambda: all(len(n.core.nodes) == 5 for n in pool.running))
     pool.run(30_000)
@@ -693,7 +689,7 @@ def test_many_joins_cause_an_early_push_pull(seed: int) -> None:
     later = [o for o in run_answered(core, 20_000) if isinstance(o, OpenStream)]
     assert later
     assert len(early + later) <= 2, "the regular interval of this pool is 90 s"
-    assert isinstance(decode_stream_message(later[-1].data), PushPull)
+    assert isinstance(decode_stream_message(later[-1].content.seal()), PushPull)
 
 
 def test_a_node_that_was_paused_does_not_suspect_others() -> None:

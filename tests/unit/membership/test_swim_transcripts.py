@@ -58,6 +58,7 @@ from registry.membership.swim.wire import (
     encode,
     encode_push_pull,
 )
+from support.gossip_streams import receive_stream_request, stream_reply
 from support.swim import RecordingDelegate
 from support.transcripts import play
 
@@ -133,17 +134,17 @@ class SwimTranscript:
     def _sync(self, *words: str) -> None:
         join = words[:1] == ("join",)
         request = push_pull(words[1:] if join else words, join=join)
-        reply = self._core.receive_stream_request(request, address_of("x"), self._now_ms)
+        reply = receive_stream_request(self._core, request, self._now_ms)
         self._print("<- " + (described_stream(reply) if reply is not None else "silence"))
 
     def _reply(self, *words: str) -> None:
         assert self._stream is not None, "no stream was opened"
         data = None if words == ("none",) else push_pull(words, join=True)
-        self._core.stream_reply(self._stream.token, data, self._now_ms)
+        stream_reply(self._core, self._stream.token, data, self._now_ms)
 
     def _stream_ack(self, seq_no: str) -> None:
         assert self._stream is not None, "no stream was opened"
-        self._core.stream_reply(self._stream.token, encode(Ack(int(seq_no))), self._now_ms)
+        stream_reply(self._core, self._stream.token, encode(Ack(int(seq_no))), self._now_ms)
 
     def _run(self, duration_ms: str) -> None:
         end_ms = self._now_ms + int(duration_ms)
@@ -217,7 +218,7 @@ class SwimTranscript:
                 return f"-> {output.address[0]} " + " + ".join(parts)
             case OpenStream():
                 self._stream = output
-                return f"=> {output.address[0]} {described_stream(output.data)}"
+                return f"=> {output.address[0]} {described_stream(output.content.seal())}"
             case JoinFinished():
                 return f"join finished error={output.error}"
             case JoinUnconfirmed():

@@ -23,8 +23,8 @@ from registry.membership.swim.wire import (
     decode_stream_message,
     encode,
     encode_push_pull,
-    encode_user_stream,
 )
+from support.gossip_streams import encode_user_stream
 
 VSN = bytes([1, 5, 2, 2, 5, 4])
 

@@ -35,8 +35,8 @@ from registry.membership.swim.wire import (
     encode,
     encode_push_pull,
     encode_user,
-    encode_user_stream,
 )
+from support.gossip_streams import encode_user_stream
 
 VECTORS = [
     json.loads(path.read_text())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from registry.errors import RemoteProtocolError
-from registry.membership.shell.dialling import dial_error
+from registry.membership.shell.streams import dial_error
 
 
 @pytest.mark.parametrize(

@@ -14,17 +14,23 @@ import pytest
 from registry.errors import ConfigError
 from registry.membership.serf.snapshot import SnapshotWrite
 from registry.membership.settings import PoolSettings
-from registry.membership.shell import keyring_file, snapshot_file, startup
+from registry.membership.shell.files import (
+    load_keyring,
+    load_snapshot,
+    open_keyring,
+    write_keyring,
+    write_snapshot,
+)
 
 A, B = b"a" * 16, b"b" * 32
 
 
 def test_a_keyring_is_saved_and_only_its_owner_can_read_it(tmp_path: Path) -> None:
     path = tmp_path / "serf" / "local.keyring"
-    assert keyring_file.load(path) == ()
-    keyring_file.write(path, [A])
-    keyring_file.write(path, [B, A])
-    assert keyring_file.load(path) == (B, A)
+    assert load_keyring(path) == ()
+    write_keyring(path, [A])
+    write_keyring(path, [B, A])
+    assert load_keyring(path) == (B, A)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert json.loads(path.read_text())[0] == b64encode(B).decode()
     assert [entry.name for entry in path.parent.iterdir()] == ["local.keyring"]
@@ -33,7 +39,7 @@ def test_a_keyring_is_saved_and_only_its_owner_can_read_it(tmp_path: Path) -> No
 def test_a_keyring_that_others_can_read_is_protected_at_startup(tmp_path: Path) -> None:
     """A copy of the data directory may have lost the permissions of its files."""
     path = tmp_path / "serf" / "local.keyring"
-    keyring_file.write(path, [A])
+    write_keyring(path, [A])
     path.chmod(0o644)
     path.parent.chmod(0o755)
     settings = PoolSettings(
@@ -43,15 +49,14 @@ def test_a_keyring_that_others_can_read_is_protected_at_startup(tmp_path: Path) 
         compile_pattern=re.compile,
         keyring_file=path,
     )
-    kept = startup.read(settings, logging.getLogger("test"))
-    assert kept.ring is not None
+    assert open_keyring(settings, logging.getLogger("test")) is not None
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
 
 def test_an_interrupted_write_does_not_block_the_next(tmp_path: Path) -> None:
     (tmp_path / "ring.new").write_text("half")
     (tmp_path / "ring.new").chmod(0o644)
-    keyring_file.write(tmp_path / "ring", [A])
+    write_keyring(tmp_path / "ring", [A])
     assert stat.S_IMODE((tmp_path / "ring").stat().st_mode) == 0o600
 
 
@@ -70,29 +75,29 @@ def test_a_damaged_keyring_names_its_file(tmp_path: Path, text: str, reason: str
     path = tmp_path / "ring"
     path.write_text(text)
     with pytest.raises(ConfigError, match=reason) as raised:
-        keyring_file.load(path)
+        load_keyring(path)
     assert str(path) in str(raised.value)
 
 
 def test_a_keyring_that_is_a_directory(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
-        keyring_file.load(tmp_path)
+        load_keyring(tmp_path)
 
 
 def test_a_snapshot_is_appended_and_replaced(tmp_path: Path) -> None:
     path = tmp_path / "serf" / "local.snapshot"
-    snapshot_file.apply(path, SnapshotWrite("clock: 1\n"))
-    snapshot_file.apply(path, SnapshotWrite("alive: b 10.0.0.1:1\nfoo\n", sync=True))
-    state, size_bytes, strange = snapshot_file.load(path, rejoin_after_leave=False)
-    assert (state.clock, state.alive, strange) == (1, {"b": "10.0.0.1:1"}, ["foo"])
+    write_snapshot(path, SnapshotWrite("clock: 1\n"))
+    write_snapshot(path, SnapshotWrite("alive: b 10.0.0.1:1\nfoo\n", sync=True))
+    state, size_bytes, strange = load_snapshot(path, rejoin_after_leave=False)
+    assert (state.clocks["clock"], state.alive, strange) == (1, {"b": "10.0.0.1:1"}, ["foo"])
     assert size_bytes == path.stat().st_size
-    snapshot_file.apply(path, SnapshotWrite("clock: 9\n", replace=True, sync=True))
+    write_snapshot(path, SnapshotWrite("clock: 9\n", replace=True, sync=True))
     assert path.read_text() == "clock: 9\n"
     assert [entry.name for entry in path.parent.iterdir()] == ["local.snapshot"]
 
 
 def test_a_missing_snapshot_is_empty(tmp_path: Path) -> None:
-    state, size_bytes, _ = snapshot_file.load(tmp_path / "none", rejoin_after_leave=False)
+    state, size_bytes, _ = load_snapshot(tmp_path / "none", rejoin_after_leave=False)
     assert (state.alive, size_bytes) == ({}, 0)
     with pytest.raises(ConfigError, match="cannot be read"):
-        snapshot_file.load(tmp_path, rejoin_after_leave=False)
+        load_snapshot(tmp_path, rejoin_after_leave=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from itertools import count
 from typing import Any
 
@@ -13,10 +12,10 @@ from registry.membership.shell.joins import Joins
 
 
 class StubPool:
-    """The live core, the cores of both layers in one, of which a join uses four methods."""
+    """The live core, the cores of both layers in one, of which a join uses little."""
 
     def __init__(self) -> None:
-        self.swim = self.serf = self
+        self.swim = self.serf = self.events = self.intents = self
         self.ignores_old = False
         self.tokens = count(1)
 
@@ -29,16 +28,13 @@ class StubPool:
     def join(self, address: Address) -> int:
         return next(self.tokens)
 
-    def ignore_old_events(self, *, ignore: bool) -> None:
-        self.ignores_old = ignore
-
     def announce_join(self) -> None:
         pass
 
 
 async def test_old_events_are_ignored_until_the_last_join_ends() -> None:
     pool: Any = StubPool()
-    joins = Joins(pool, logging.getLogger("test"))
+    joins = Joins(pool)
     async with asyncio.TaskGroup() as group:
         first, second = (group.create_task(joins.join(["10.0.0.1"], 8301)) for _ in range(2))
         await asyncio.sleep(0)

@@ -1,33 +1,55 @@
-"""Forgets members that have been gone for too long, or were removed by force with `prune`.
+"""Members that are gone: contacts the failed ones again, and forgets all of them in the end.
+
+The contacts let the halves of a partitioned pool find each other. A member is forgotten when it has
+been gone for too long, or was removed by force with `prune`.
 
 Source: gossip.md, section 8.8.
 """
 
 from __future__ import annotations
 
-from registry.membership.serf.context import SerfContext
+from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.coordinate import CoordinateClient
 from registry.values.members import MemberStatus
 
 
-class MemberReaper:
-    """Erases members from both layers, and publishes an event for each."""
-
+class GoneMembers:
     def __init__(self, context: SerfContext, coordinates: CoordinateClient) -> None:
         self._context = context
         self._coordinates = coordinates
         self._reap_at_ms = context.now_ms + context.config.reap_interval_ms
         self._prunes: list[tuple[int, str]] = []  # (time, name)
+        # A random point of the interval: if all members that started together, or saw the same
+        # failure, tried at one moment, a partition that ends just after it would last longer.
+        delay_ms = int(context.rng.random() * context.config.reconnect_interval_ms)
+        self._reconnect_at_ms = context.now_ms + delay_ms
 
     def next_deadline_ms(self) -> int:
-        return min([self._reap_at_ms, *(at_ms for at_ms, _ in self._prunes)])
+        return min(self._reap_at_ms, self._reconnect_at_ms, *(at_ms for at_ms, _ in self._prunes))
 
     def advance(self) -> None:
-        now_ms = self._context.now_ms
-        self._prune_due(now_ms)
+        now_ms, config = self._context.now_ms, self._context.config
+        due = [name for at_ms, name in self._prunes if at_ms <= now_ms]
+        self._prunes = [prune for prune in self._prunes if prune[0] > now_ms]
+        for name in due:
+            self.prune(name)
         if now_ms >= self._reap_at_ms:
-            self._reap_at_ms = now_ms + self._context.config.reap_interval_ms
+            self._reap_at_ms = now_ms + config.reap_interval_ms
             self._reap(now_ms)
+        if now_ms >= self._reconnect_at_ms:
+            self._reconnect_at_ms = now_ms + config.reconnect_interval_ms
+            self._reconnect()
+
+    def _reconnect(self) -> None:
+        """Perhaps try a failed member. The whole pool tries each about once per interval."""
+        context = self._context
+        failed = context.members.having(MemberStatus.FAILED)
+        if not failed or context.phase is not MemberPhase.ALIVE:
+            return
+        alive = len(context.members.having(MemberStatus.ALIVE))
+        if context.rng.random() < len(failed) / max(1, alive):
+            member = context.rng.choice(failed)
+            context.lower.rejoin((member.address, member.port))
 
     def _reap(self, now_ms: int) -> None:
         config = self._context.config
@@ -54,14 +76,8 @@ class MemberReaper:
         else:
             self._erase(name)
 
-    def _prune_due(self, now_ms: int) -> None:
-        due = [name for at_ms, name in self._prunes if at_ms <= now_ms]
-        if due:
-            self._prunes = [prune for prune in self._prunes if prune[0] > now_ms]
-        for name in due:
-            self.prune(name)
-
     def _erase(self, name: str) -> None:
+        """Erase a member from both layers, and deliver the event."""
         event = self._context.members.erase(name)
         if event is not None:
             self._coordinates.forget(name)

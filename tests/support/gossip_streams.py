@@ -1,0 +1,38 @@
+"""Passes the messages of streams to a gossip core at once, where the shell takes several steps."""
+
+from __future__ import annotations
+
+from registry.membership.fields import pack
+from registry.membership.interfaces import StreamContent
+from registry.membership.pool_core import PoolCore
+from registry.membership.swim.core import SwimCore
+from registry.membership.swim.stream_reading import read_stream
+from registry.membership.swim.wire import MessageType
+
+
+def receive_stream_request(core: SwimCore | PoolCore, data: bytes, now_ms: float) -> bytes | None:
+    """Handle a request; returns the response or None."""
+    swim = _swim_at(core, now_ms)
+    steps = swim.handle_request(read_stream(swim.envelope, data))
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            answer: StreamContent | None = end.value
+            return answer.seal() if answer is not None else None
+
+
+def stream_reply(core: SwimCore | PoolCore, token: int, data: bytes | None, now_ms: float) -> None:
+    """Handle a reply, which is b"" if no message came and None if the stream failed."""
+    swim = _swim_at(core, now_ms)
+    list(swim.handle_reply(token, read_stream(swim.envelope, data)))
+
+
+def _swim_at(core: SwimCore | PoolCore, now_ms: float) -> SwimCore:
+    core.at(now_ms)
+    return core.swim if isinstance(core, PoolCore) else core
+
+
+def encode_user_stream(data: bytes) -> bytes:
+    """Return a user message for a stream, which has its length in front."""
+    return bytes([MessageType.USER]) + pack({"UserMsgLen": len(data)}) + data
