@@ -253,7 +253,7 @@ def _integer(expected: str, path: str, value: Any) -> int:
     is_whole = isinstance(value, float) and value.is_integer()
     number: int = _typed(int, expected, path, int(value) if is_whole else value)
     if not _fits_64_bits(number):
-        raise KeyProblem(path, f"'{path}' is out of range: {value:g}")
+        raise KeyProblem(path, f"'{path}' is out of range: {_float(path, value):g}")
     if number < 0 and expected == "uint":
         raise KeyProblem(path, f"cannot parse '{path}', {number} overflows uint")
     return number

@@ -163,6 +163,7 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
             "'node_meta[a]' expected type 'string', got unconvertible type 'float64'",
             id="map value",
         ),
+        pytest.param({"protocol": 16**300}, "'protocol' is out of range", id="beyond floats"),
         pytest.param({"ports": "x"}, "'ports' expected a map, got 'string'", id="object"),
         pytest.param(
             {"ports": [{}, {}]},
