@@ -18,11 +18,9 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
-
-IP: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 #: Networks reserved by an RFC, by RFC number.
 RFC_NETWORKS = {
@@ -58,7 +56,7 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True):
     is_default: bool = False  # the default route uses this interface
 
     @property
-    def ip(self) -> IP:
+    def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
         return ipaddress.ip_address(self.address)
 
     @property
@@ -67,7 +65,7 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_private(self) -> bool:
-        return any(in_rfc(self.ip, number) for number in PRIVATE_RFCS)
+        return any(self.is_in(RFC_NETWORKS[number]) for number in PRIVATE_RFCS)
 
     @property
     def is_forwardable(self) -> bool:
@@ -77,9 +75,8 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True):
     def is_public(self) -> bool:
         return self.is_up and self.is_forwardable and not self.is_private
 
-
-def in_rfc(address: IP, number: str) -> bool:
-    return any(address in ipaddress.ip_network(text) for text in RFC_NETWORKS.get(number, ()))
+    def is_in(self, networks: Iterable[str]) -> bool:
+        return any(self.ip in ipaddress.ip_network(text, strict=False) for text in networks)
 
 
 class HostInterfaces:
@@ -127,11 +124,7 @@ def private_ipv4(interfaces: Iterable[Interface]) -> list[str]:
     """
     found = [item for item in interfaces if item.is_up and item.kind == "ipv4"]
     ordinary = [item.address for item in found if item.is_private]
-    return ordinary or [
-        item.address
-        for item in found
-        if any(item.ip in ipaddress.ip_network(text) for text in SPECIAL_NETWORKS)
-    ]
+    return ordinary or [item.address for item in found if item.is_in(SPECIAL_NETWORKS)]
 
 
 def public_ipv6(interfaces: Iterable[Interface]) -> list[str]:
@@ -236,7 +229,7 @@ def _matches(item: Interface, by: str, value: str) -> bool:
         if by in ("name", "address"):
             return re.search(value, getattr(item, by)) is not None
         if by == "network":
-            return item.ip in ipaddress.ip_network(value, strict=False)
+            return item.is_in([value])
         if by == "size":
             return item.prefix_length == int(value)
     except (ValueError, re.error) as error:
@@ -244,7 +237,7 @@ def _matches(item: Interface, by: str, value: str) -> bool:
     if by == "type":
         return value == item.kind or value == "ip"
     if by == "rfc":
-        return any(in_rfc(item.ip, number) for number in value.split("|"))
+        return any(item.is_in(RFC_NETWORKS.get(number, ())) for number in value.split("|"))
     if by in ("flag", "flags"):
         return all(_has_flag(item, flag) for flag in value.split("|"))
     raise ValueError(f'template: cannot include or exclude by "{by}"')
@@ -314,9 +307,8 @@ def _prefix_length(address: str, netmask: str | None) -> int:
 
     Without a netmask it is that of a single address (32 or 128).
     """
-    full = ipaddress.ip_address(address).max_prefixlen
     if not netmask:
-        return full
+        return ipaddress.ip_address(address).max_prefixlen
     return int(ipaddress.ip_address(netmask)).bit_count()
 
 

@@ -10,12 +10,12 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator, Mapping
-from typing import Literal
 
 import msgspec
 
 from registry.config.check_types import schedules
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.values.catalog import (
@@ -25,11 +25,10 @@ from registry.values.catalog import (
     ports_error,
     weights_error,
 )
-from registry.values.durations import MINUTE, SECOND, format_duration
+from registry.values.durations import SECOND, format_duration
 
 DNS_LABEL_LENGTH_MAX = 63
 CHECK_INTERVAL_NS_MIN = SECOND
-DEREGISTER_AFTER_NS_MIN = MINUTE
 
 STATUSES = ("passing", "warning", "critical")
 
@@ -99,35 +98,29 @@ def check_error(check: CheckDefinition) -> str:
     return ""
 
 
-def validate_script_permission(
-    check: CheckDefinition,
-    *,
-    source: Literal["file", "http"],
-    enable_script_checks: bool,
-    enable_local_script_checks: bool,
-) -> None:
-    """Raise `DefinitionRefused` if the check runs a program and the configuration forbids that."""
-    if not check.args:
+def validate_script_permission(check: CheckDefinition, source: str, config: AgentConfig) -> None:
+    """Raise `DefinitionRefused` if the check runs a program and `config` forbids that.
+
+    `source` is "file" or "http".
+    """
+    if not check.args or config.enable_script_checks:
         return
-    if source == "file" and not (enable_script_checks or enable_local_script_checks):
-        raise DefinitionRefused(
-            "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
-            " 'enable_local_script_checks' to true",
-            status=500,
-        )
-    if source == "http" and not enable_script_checks:
+    if source != "file":
         raise DefinitionRefused(
             "Scripts are disabled on this agent from remote calls; to enable, configure"
             " 'enable_script_checks' to true",
             status=500,
         )
+    if not config.enable_local_script_checks:
+        raise DefinitionRefused(
+            "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
+            " 'enable_local_script_checks' to true",
+            status=500,
+        )
 
 
 def with_minimums(
-    check: CheckDefinition,
-    name: str = "",
-    *,
-    deregister_after_ns_min: int = DEREGISTER_AFTER_NS_MIN,
+    check: CheckDefinition, config: AgentConfig, name: str = ""
 ) -> tuple[CheckDefinition, list[str]]:
     """Return `check` with too small times raised to the minimum, and a warning for each.
 
@@ -137,7 +130,7 @@ def with_minimums(
     warnings = []
     for key, least in (
         ("interval", CHECK_INTERVAL_NS_MIN),
-        ("deregister_critical_service_after", deregister_after_ns_min),
+        ("deregister_critical_service_after", config.check_deregister_interval_min_ns),
     ):
         if 0 < (given := getattr(check, f"{key}_ns")) < least:
             check = msgspec.structs.replace(check, **{f"{key}_ns": least})

@@ -9,11 +9,9 @@ from typing import Any
 import msgspec
 
 from registry.config.decoding import Decoded, decode
-from registry.config.formats import line_of
+from registry.config.formats import Load, line_of
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.errors import ConfigError
-
-Load = Callable[[Path, str], Mapping[str, Any]]
 
 #: Changes within this time count as one edit. The sum of both stays well below a second.
 DEBOUNCE_MS, STEP_MS = 200, 50

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 from registry.errors import ConfigError
+
+Load = Callable[[Path, str], Mapping[str, Any]]
 
 #: Limit of nesting: deeper than any key needs, and well below the interpreter's own limit.
 DEPTH_MAX = 64
@@ -43,9 +45,7 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
         raise ConfigError(
             "invalid JSON: a configuration file holds one object, {...}", file=f"{path}:1"
         )
-    replaced = _without_surrogates(value)
-    assert isinstance(replaced, dict)
-    return replaced
+    return dict(_without_surrogates(value))
 
 
 def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
@@ -53,13 +53,7 @@ def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
 
     Raises `ConfigError` that names file, line and column.
     """
-    if text.lstrip().startswith("{"):
-        return load_json(path, text)
-    try:
-        return _Reader(text).read()
-    except _HclError as error:
-        where = f"{path}:{error.line}:{error.column}"
-        raise ConfigError(f"invalid HCL: {error.reason}", file=where) from None
+    return load_json(path, text) if text.lstrip().startswith("{") else _Reader(text, path).read()
 
 
 def line_of(text: str, path: str) -> int | None:
@@ -85,9 +79,9 @@ def line_of(text: str, path: str) -> int | None:
 def _lines_of(text: str) -> dict[str, int]:
     """Return the line of each key, by path; empty if the text cannot be parsed."""
     try:
-        reader = _Reader(text)
+        reader = _Reader(text, Path())
         reader.read()
-    except _HclError:
+    except ConfigError:
         return {}
     return reader.lines
 
@@ -117,12 +111,6 @@ def _without_surrogates(value: Any) -> Any:
     return value
 
 
-class _HclError(Exception):
-    def __init__(self, reason: str, line: int, column: int) -> None:
-        self.reason, self.line, self.column = reason, line, column
-        super().__init__(reason)
-
-
 class _Token(NamedTuple):
     kind: str  # "word", "string", "number", "{", "}", "[", "]", "=", ":", ",", "end"
     text: str
@@ -140,6 +128,7 @@ _TOKENS = re.compile(
                   (?![\w.]) )
     | (?P<word>   [^\W\d][\w.\-]* )
     | (?P<mark>   [{}\[\]=:,] )
+    | (?P<wrong>  . )
     """,
     re.VERBOSE | re.DOTALL | re.MULTILINE,
 )
@@ -158,18 +147,15 @@ class _Reader:
     `lines` maps the path of each key and element to its line.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, path: Path) -> None:
         self.lines: dict[str, int] = {}
-        self._text = text
-        self._line, self._line_start, self._offset = 1, 0, 0
-        self._ahead = self._scan()
+        self._path = path
+        self._tokens = self._scan(text)
+        self._ahead = next(self._tokens)
 
     def read(self) -> dict[str, Any]:
-        if self._ahead.kind == "{":  # JSON
-            value = self._value("", 0)
-            body: dict[str, Any] = value[0] if isinstance(value, list) else value
-        else:
-            body = self._body("end", "", 0)
+        is_json = self._ahead.kind == "{"
+        body: dict[str, Any] = self._value("", 0) if is_json else self._body("end", "", 0)
         self._expect("end")
         return body
 
@@ -254,10 +240,7 @@ class _Reader:
                 return chr(number)
             return _SIMPLE_ESCAPES.get(match.group(5), match.group(5))
 
-        plain = _ESCAPES.sub(replace, token.text[1:-1])
-        replaced = _without_surrogates(plain)
-        assert isinstance(replaced, str)
-        return replaced
+        return str(_without_surrogates(_ESCAPES.sub(replace, token.text[1:-1])))
 
     def _expect(self, kind: str) -> None:
         token = self._next()
@@ -265,46 +248,33 @@ class _Reader:
             self._fail(f"expected {kind}, found {_shown(token)}", token)
 
     def _next(self) -> _Token:
-        token = self._ahead
-        if token.kind != "end":
-            self._ahead = self._scan()
+        token, self._ahead = self._ahead, next(self._tokens, self._ahead)  # "end" repeats
         return token
 
-    def _scan(self) -> _Token:
-        """Return the next token; skips comments and white space."""
-        while self._offset < len(self._text):
-            line, column = self._line, self._offset - self._line_start + 1
-            match = _TOKENS.match(self._text, self._offset)
-            if match is None:
-                raise _HclError(
-                    f"unexpected {self._text[self._offset : self._offset + 1]!r}", line, column
-                )
-            found = match.group()
-            self._offset = match.end()
-            if newlines := found.count("\n"):
-                self._line += newlines
-                self._line_start = match.start() + found.rindex("\n") + 1
-            if match.group("skip") is not None:
-                continue
-            if match.group("heredoc") is not None:
-                content = match.group("content")
-                return _Token("heredoc", _dedent(content, match.group("dash")), line, column)
-            if match.group("mark") is not None:
-                return _Token(found, found, line, column)
-            kind = match.lastgroup
-            assert kind is not None
-            return _Token(kind, found, line, column)
-        return _Token("end", "", self._line, self._offset - self._line_start + 1)
+    def _scan(self, text: str) -> Iterator[_Token]:
+        """Yield the tokens, without comments and white space."""
+        line, line_start = 1, 0
+        for match in _TOKENS.finditer(text):
+            kind, found = str(match.lastgroup), match.group()
+            column = match.start() - line_start + 1
+            if kind == "wrong":
+                self._fail(f"unexpected {found!r}", _Token(kind, found, line, column))
+            if kind == "heredoc":
+                content = match["content"]
+                yield _Token(kind, _dedent(content) if match["dash"] else content, line, column)
+            elif kind != "skip":
+                yield _Token(found if kind == "mark" else kind, found, line, column)
+            if "\n" in found:
+                line, line_start = line + found.count("\n"), match.start() + found.rindex("\n") + 1
+        yield _Token("end", "", line, len(text) - line_start + 1)
 
     def _fail(self, reason: str, token: _Token | None = None) -> NoReturn:
-        token = token or self._ahead
-        raise _HclError(reason, token.line, token.column)
+        at = token or self._ahead
+        raise ConfigError(f"invalid HCL: {reason}", file=f"{self._path}:{at.line}:{at.column}")
 
 
-def _dedent(content: str, dash: str) -> str:
-    """Return the text of a here-document; `<<-` removes the indentation that all lines share."""
-    if not dash:
-        return content
+def _dedent(content: str) -> str:
+    """Remove the indentation that all lines share, for a here-document that begins with `<<-`."""
     lines = content.splitlines(keepends=True)
     indents = [len(line) - len(line.lstrip(" \t")) for line in lines if line.strip()]
     margin = min(indents, default=0)
@@ -326,7 +296,4 @@ def _shown(token: _Token) -> str:
 
 
 #: Readers by file suffix.
-FORMATS: dict[str, Callable[[Path, str], Mapping[str, Any]]] = {
-    ".json": load_json,
-    ".hcl": load_hcl,
-}
+FORMATS: dict[str, Load] = {".json": load_json, ".hcl": load_hcl}

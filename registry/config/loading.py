@@ -28,15 +28,9 @@ from registry.config.definition_rules import (
     with_minimums,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.config.files import (
-    ConfigSource,
-    Load,
-    Unreadable,
-    read_paths,
-    read_source,
-)
+from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
-from registry.config.formats import FORMATS, load_hcl, load_json
+from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import validate_host
@@ -51,7 +45,7 @@ from registry.plugins.settings import PluginSelection
 _DEV, _HCL = "-dev", "-hcl"
 
 #: Used to validate definitions if the agent's own keys are invalid; it allows all definitions.
-_ANY_DEFINITION = AgentConfig(enable_script_checks=True, enable_local_script_checks=True)
+_ANY_DEFINITION = AgentConfig(enable_script_checks=True)
 
 
 class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -301,13 +295,8 @@ class _Definitions:
         self._watches.append(read_watch(mapping, where=where, handlers=self._handlers))
 
     def _settled_check(self, check: CheckDefinition, name: str) -> CheckDefinition:
-        validate_script_permission(
-            check,
-            source="file",
-            enable_script_checks=self._loaded.config.enable_script_checks,
-            enable_local_script_checks=self._loaded.config.enable_local_script_checks,
-        )
-        check, warnings = with_minimums(check, name)
+        validate_script_permission(check, "file", self._loaded.config)
+        check, warnings = with_minimums(check, self._loaded.config, name)
         self._warnings += warnings
         return check
 

@@ -87,8 +87,7 @@ def _openssl_name(suite: str) -> str:
 def _validate_readable(key: str, name: str) -> None:
     try:
         if name:
-            with Path(name).open("rb"):
-                pass
+            Path(name).open("rb").close()
     except (OSError, ValueError) as problem:
         reason = getattr(problem, "strerror", None) or str(problem)
         raise KeyProblem(key, f"{key}: cannot read {name}: {reason.lower()}") from problem

@@ -40,16 +40,6 @@ class PluginSelection(msgspec.Struct, frozen=True, kw_only=True):
         """The sort key of a plugin: plugins in `order` come first, the others keep their order."""
         return self.order.index(name) if name in self.order else len(self.order)
 
-    def joined(self, other: PluginSelection) -> PluginSelection:
-        """Merge a later section into this one: lists are joined, settings are replaced."""
-        return PluginSelection(
-            enable=self.enable + other.enable,
-            disable=self.disable + other.disable,
-            require=self.require + other.require,
-            order=self.order + other.order,
-            settings={**self.settings, **other.settings},
-        )
-
 
 def read_settings(plugin: str, kind: type[msgspec.Struct], given: object) -> msgspec.Struct:
     """Convert `given` to the plugin's own type. Raises `ConfigError` with plugin and key."""

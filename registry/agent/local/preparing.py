@@ -83,10 +83,8 @@ def service_checks(definition: ServiceDefinition) -> list[CheckDefinition]:
 
 def complete_check(definition: CheckDefinition, config: AgentConfig) -> CheckDefinition:
     """Return the check with its id, and with too small times raised to the minimum."""
-    complete, warnings = with_minimums(
-        replace(definition, id=definition.id or definition.name),
-        deregister_after_ns_min=config.check_deregister_interval_min_ns,
-    )
+    with_id = replace(definition, id=definition.id or definition.name)
+    complete, warnings = with_minimums(with_id, config)
     for warning in warnings:
         logger.warning("%s", warning)
     return complete
@@ -101,12 +99,7 @@ def prepare_check(
     """
     if not definition.id:
         raise Rejected("CheckID missing")
-    validate_script_permission(
-        definition,
-        source="file" if source == FROM_FILE else "http",
-        enable_script_checks=config.enable_script_checks,
-        enable_local_script_checks=config.enable_local_script_checks or config.enable_script_checks,
-    )
+    validate_script_permission(definition, "file" if source == FROM_FILE else "http", config)
     if reason := check_error(definition):
         raise DefinitionRefused(f"Check is not valid: {reason}")
     key = check_key(definition)

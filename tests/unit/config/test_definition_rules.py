@@ -14,6 +14,7 @@ from registry.config.definition_rules import (
     with_minimums,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.values import AgentConfig
 from registry.values.catalog import ServiceAddress, Weights, metadata_error
 from registry.values.durations import MINUTE, SECOND
 
@@ -214,28 +215,24 @@ def test_reserved_metadata_may_be_allowed() -> None:
     ],
 )
 def test_scripts(source: Any, everywhere: bool, local: bool, refused: bool) -> None:
-    switches: Any = {
-        "source": source,
-        "enable_script_checks": everywhere,
-        "enable_local_script_checks": local,
-    }
-    validate_script_permission(TTL, **switches)
+    config = AgentConfig(enable_script_checks=everywhere, enable_local_script_checks=local)
+    validate_script_permission(TTL, source, config)
     script = CheckDefinition(args=("true",))
     if not refused:
-        validate_script_permission(script, **switches)
+        validate_script_permission(script, source, config)
         return
     with pytest.raises(DefinitionRefused, match="Scripts are disabled on this agent"):
-        validate_script_permission(script, **switches)
+        validate_script_permission(script, source, config)
 
 
 def test_times_are_raised_to_the_minimum() -> None:
     check = CheckDefinition(id="c", tcp="x", interval_ns=1, deregister_critical_service_after_ns=1)
-    raised, warnings = with_minimums(check)
+    raised, warnings = with_minimums(check, AgentConfig())
     assert (raised.interval_ns, raised.deregister_critical_service_after_ns) == (SECOND, MINUTE)
     assert warnings[0] == "check 'c': interval 1ns is raised to the minimum of 1s"
     assert len(warnings) == 2
-    assert with_minimums(raised) == (raised, [])
-    assert with_minimums(TTL) == (TTL, [])
+    assert with_minimums(raised, AgentConfig()) == (raised, [])
+    assert with_minimums(TTL, AgentConfig()) == (TTL, [])
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.config.flags import AgentFlags
+from registry.config.loading import plugin_selection
 from registry.errors import ConfigError
 from registry.hooks import CheckType, hookimpl
 from registry.plugins import Plugins
@@ -217,8 +219,8 @@ def test_selecting_an_unknown_plugin_is_refused(directory: Path) -> None:
 
 
 def test_sections_of_several_files_are_merged() -> None:
-    first = PluginSelection(disable=("a",), settings={"x": {"n": 1}, "y": {}})
-    second = PluginSelection(disable=("b",), settings={"x": {"n": 2}})
-    assert first.joined(second) == PluginSelection(
+    first = 'plugins { disable = ["a"] settings { x { n = 1 } y {} } }'
+    second = 'plugins { disable = ["b"] settings { x { n = 2 } } }'
+    assert plugin_selection(AgentFlags(values={}, fragments=(first, second))) == PluginSelection(
         disable=("a", "b"), settings={"x": {"n": 2}, "y": {}}
     )
