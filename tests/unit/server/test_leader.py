@@ -267,3 +267,16 @@ async def test_a_leader_refuses_commands_that_other_servers_do_not_know(
         _, entry = KvGet(key=b"k").run(server.machine.reader)
         assert entry is None
         assert await server.write(KvSet(key=b"k"))
+
+
+async def test_a_leader_notices_that_a_server_was_downgraded(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with one_server() as server:
+        pool = FakePool(server_member("a"))
+        server.attach(pool)
+        monkeypatch.setattr(KvSet, "level", 2)
+        assert await server.write(KvSet(key=b"k"))
+        server.member_changed(pool.put(server_member("a", ft_commands="1")))
+        with pytest.raises(ServerTooOld):
+            await server.write(KvSet(key=b"k"))
