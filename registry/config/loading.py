@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from typing import Any, Literal
 
@@ -178,12 +179,18 @@ def _sources(
     flags: AgentFlags, formats: Mapping[str, Load], mistakes: Mistakes
 ) -> Iterator[ConfigSource]:
     if flags.dev:
-        yield read_source(_DEV, "", DEV, mistakes)
+        yield _dev_source()
     yield from read_paths(flags.paths, flags.config_format, formats, mistakes)
     for fragment in flags.fragments:
         with mistakes.collect(Unreadable.from_error):
             yield read_source(_HCL, fragment, load_hcl(Path(_HCL), fragment), mistakes)
     yield read_source(COMMAND_LINE, "", flags.values, mistakes)
+
+
+@cache
+def _dev_source() -> ConfigSource:
+    """The keys of `-dev`. They are constants, so they are valid and need to be read only once."""
+    return read_source(_DEV, "", DEV, Mistakes())
 
 
 def _keys_text(sources: Sequence[ConfigSource]) -> str:
