@@ -10,8 +10,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from registry.agent.gossip.events import AgentEvent, LocalEvents
-from registry.agent.gossip.gossip_events import EventsElsewhere
+from registry.agent.gossip.events import AgentEvent, EventsElsewhere, LocalEvents
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.metrics import Metrics
 from registry.server.rpc.calls import Call, DatacenterServers

@@ -23,8 +23,7 @@ from typing import NamedTuple, Protocol, TextIO
 
 from registry.agent.facade import AgentFacade, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
-from registry.agent.gossip.events import concerns
-from registry.agent.gossip.gossip_events import NEW_LEADER, ORDER, PREFIX, GossipEvents
+from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
 from registry.agent.gossip.joining import join_at_start, join_plans, keep_joining
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools

@@ -15,7 +15,7 @@ from pathlib import Path
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.client_backend import ClientBackend
 from registry.agent.facade import AgentFacade, Backend, Datacenters
-from registry.agent.gossip.gossip_events import ORDER, PREFIX
+from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.telemetry.metrics import Metrics

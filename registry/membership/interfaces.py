@@ -1,7 +1,7 @@
 """The interfaces between the layers of gossip: the SWIM core, the Serf core and the shell.
 
     shell  ── packets, streams, time ──>  SwimCore  ── Delegate ──>  SerfCore
-    shell  <── SwimOutput ──────────────  SwimCore  <── SwimLayer ──  SerfCore
+    shell  <── SwimOutput ──────────────  SwimCore  <── SwimLayer ─  SerfCore
 
 `SwimCore` implements `registry.membership.serf.context.SwimLayer`; `SerfCore` implements
 `Delegate`. All calls are synchronous and happen during one input of the SWIM core, at its `now_ms`.
@@ -93,11 +93,11 @@ class Delegate(Protocol):
         """Whether `other`, with the same name at another address, is the same agent restarted."""
         ...
 
-    def merge_allowed(self, nodes: Sequence[SwimNode]) -> str | None:
+    def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
         """Return why a push/pull with Join that has these nodes must be refused, or None."""
         ...
 
-    def alive_allowed(self, node: SwimNode) -> str | None:
+    def alive_error(self, node: SwimNode) -> str | None:
         """Return why an alive message, including our own, must be ignored, or None."""
         ...
 

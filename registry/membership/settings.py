@@ -18,7 +18,7 @@ from registry.values.members import Member
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-class Meter(Protocol):
+class PoolMeter(Protocol):
     """Receives measurements. `registry.agent.telemetry.metrics.Metrics` is one."""
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
@@ -51,7 +51,7 @@ class PoolSettings:
     snapshot_file: Path | None = None
     #: Packets, streams and members from other networks are ignored. None allows all networks.
     allowed_networks: tuple[Network, ...] | None = None
-    meter: Meter = field(default_factory=SilentMeter)
+    meter: PoolMeter = field(default_factory=SilentMeter)
     label: str = "lan"
 
     def allows(self, host: str) -> bool:

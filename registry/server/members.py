@@ -13,7 +13,7 @@ import msgspec
 
 from registry import COMPATIBLE_VERSION
 from registry.errors import ServerTooOld
-from registry.membership import agent_tags
+from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags, ServerTags, read_server
 from registry.raft.messages import Peer
 from registry.state.base import FEATURE_LEVEL
@@ -29,7 +29,7 @@ class ServerMember(ServerTags, frozen=True, kw_only=True):
 
     @property
     def rpc_address(self) -> str:
-        return host_port(self.address, self.port)
+        return format_address((self.address, self.port))
 
 
 class MemberPool(Protocol):
@@ -70,10 +70,6 @@ def server_of(member: Member) -> ServerMember | None:
     )
 
 
-def is_client(member: Member) -> bool:
-    return agent_tags.is_client(member.tags)
-
-
 def servers_of(members: Iterable[Member], datacenter: str) -> list[ServerMember]:
     """The servers of a datacenter, whatever their status, without those in network segments."""
     found = (server_of(member) for member in members)
@@ -107,7 +103,3 @@ def lone_server(
         feature_level=FEATURE_LEVEL,
     )
     return Member(name=name, address=address, port=port, tags=tags.to_tags())
-
-
-def host_port(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

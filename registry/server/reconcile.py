@@ -28,14 +28,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.membership.agent_tags import CLIENT_ROLE
+from registry.membership.agent_tags import CLIENT_ROLE, is_client
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
 from registry.raft.shell.driver import RaftDriver
 from registry.server.members import (
     MemberPool,
     ServerMember,
-    is_client,
     lone_server,
     server_of,
     servers_of,
@@ -109,7 +108,7 @@ class LocalServerFacts:
 def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> Command | None:
     """The next catalog change that `member` needs, or None if the catalog is up to date."""
     server = server_of(member)
-    if server is None and not is_client(member):
+    if server is None and not is_client(member.tags):
         return None
     if member.tags.get("dc") != facts.datacenter or (server is not None and server.segment):
         return None

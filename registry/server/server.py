@@ -20,6 +20,7 @@ import msgspec
 
 from registry.errors import NotLeader, RegistryError
 from registry.hooks import ChangeSink, KvValidator
+from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
@@ -34,7 +35,6 @@ from registry.server.members import (
     LonePool,
     MemberPool,
     ServerMember,
-    host_port,
     servers_of,
     validate_level,
 )
@@ -126,7 +126,7 @@ class Server:
             replace_former=lambda answers: self.readmission.replace_former(answers),
         )
         self.readmission = Readmission(
-            address=host_port(settings.facts.address, settings.facts.server_port),
+            address=format_address((settings.facts.address, settings.facts.server_port)),
             consensus=driver,
             servers=self.server_members,
             ask=lambda address: self._ask_at(address, PeersCall(confirmed=True)),

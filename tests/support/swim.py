@@ -74,10 +74,10 @@ class RecordingDelegate:
     def is_same_agent(self, existing: SwimNode, other: SwimNode) -> bool:
         return existing.meta == other.meta != b""
 
-    def merge_allowed(self, nodes: Sequence[SwimNode]) -> str | None:
+    def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
         return next((reason for node in nodes if (reason := self.refuses(node))), None)
 
-    def alive_allowed(self, node: SwimNode) -> str | None:
+    def alive_error(self, node: SwimNode) -> str | None:
         return self.refuses(node)
 
     def ack_payload(self) -> bytes:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from registry.agent.facade import Backend
 from registry.errors import RegistryError
@@ -23,32 +24,18 @@ logger = logging.getLogger("registry.agent")
 RETRY_SECONDS = 1.0
 
 
+@dataclass(frozen=True)
 class CoordinateSync:
-    """Writes this node's coordinate if the catalog has a different one.
+    """Writes this node's coordinate if the catalog has a different one."""
 
-    Args:
-        own: returns the current coordinate.
-        interval_s: shortest time between two comparisons.
-        rate: updates per second of all nodes together.
-        cluster_size: returns the number of nodes that share this rate.
-    """
-
-    def __init__(
-        self,
-        backend: Backend,
-        *,
-        node: str,
-        datacenter: str,
-        own: Callable[[], Coordinate],
-        interval_s: float,
-        rate: float,
-        cluster_size: Callable[[], int],
-        chance: random.Random | None = None,
-    ) -> None:
-        self._backend, self._node, self._own = backend, node, own
-        self._options = ReadOptions(datacenter=datacenter)
-        self._interval_s, self._rate, self._cluster_size = interval_s, rate, cluster_size
-        self._chance = chance or random.Random()
+    backend: Backend
+    node: str
+    datacenter: str
+    own: Callable[[], Coordinate]  # returns the current coordinate
+    interval_s: float  # shortest time between two comparisons
+    rate: float  # updates per second of all nodes together
+    cluster_size: Callable[[], int]  # returns the number of nodes that share this rate
+    chance: random.Random = field(default_factory=random.Random)
 
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""
@@ -63,8 +50,8 @@ class CoordinateSync:
     def pause_s(self) -> float:
         """Return seconds until the next comparison, at random, so that nodes do not write in
         step."""
-        interval = max(self._interval_s, self._cluster_size() / self._rate)
-        return interval * (1 + self._chance.random())
+        interval = max(self.interval_s, self.cluster_size() / self.rate)
+        return interval * (1 + self.chance.random())
 
     async def send(self) -> bool:
         """Write the coordinate if it differs. Returns whether the catalog has it now.
@@ -72,13 +59,14 @@ class CoordinateSync:
         The catalog stores no coordinates of unknown nodes. Raises `RegistryError` if no server
         answers.
         """
-        own = self._own()
+        own = self.own()
         if await self._known() == own:
             return True
-        update = NodeCoordinate(node=self._node, coord=own)
-        await self._backend.write(UpdateCoordinates(updates=(update,)))
+        update = NodeCoordinate(node=self.node, coord=own)
+        await self.backend.write(UpdateCoordinates(updates=(update,)))
         return await self._known() == own
 
     async def _known(self) -> Coordinate | None:
-        found = await self._backend.read(GetCoordinates(node=self._node), self._options)
+        options = ReadOptions(datacenter=self.datacenter)
+        found = await self.backend.read(GetCoordinates(node=self.node), options)
         return next((each.coord for each in found.value if not each.segment), None)

@@ -1,23 +1,46 @@
-"""User events of one agent: stores the last 256 and wakes waiting readers.
+"""User events: sends them to all agents, stores the last 256, and wakes waiting readers.
 
 A list of events has no Raft index. Its index is made from the id of the last event, so it can only
-be compared for equality (compatibility.md, section 1.1). `registry.agent.gossip.gossip_events`
-sends events to other agents.
+be compared for equality (compatibility.md, section 1.1).
+
+The event `NAME` of the HTTP API is the gossip event `consul:event:NAME`; its payload is a map in
+MessagePack. The pool also delivers it to the agent that sent it. That agent therefore stores the
+event once, and in the same order as the others.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import logging
 import uuid
 from base64 import b64encode
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from registry.errors import Rejected, TooLarge
+from registry.server.rpc.calls import FireCall
 from registry.state.regexp import PatternError, compile_pattern
+
+if TYPE_CHECKING:
+    from registry.agent.facade import Backend, Events
+
+logger = logging.getLogger("registry.agent")
+
+PREFIX = "consul:event:"
+
+#: Sent by each new leader, with the name of its node: agents then compare with the catalog.
+NEW_LEADER = "consul:new-leader"
+
+#: Sent by the leader, with the name of a node that has an order (`registry.agent.local.orders`).
+ORDER = "registry:order"
+
+#: Longest wait for an agent's own event. It arrives in the next turns of the event loop, unless the
+#: pool is stopping.
+RETURN_S = 1.0
 
 EVENTS_KEPT = 256
 
@@ -53,6 +76,35 @@ class AgentEvent(msgspec.Struct, frozen=True, kw_only=True):
             "Version": self.version,
             "LTime": self.l_time,
         }
+
+
+class _Wire(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An encoded event. The names are those of Consul's protocol."""
+
+    id: str = msgspec.field(name="ID")
+    name: str = msgspec.field(name="n")
+    payload: bytes = msgspec.field(default=b"", name="p")
+    node_filter: str = msgspec.field(default="", name="nf")
+    service_filter: str = msgspec.field(default="", name="sf")
+    tag_filter: str = msgspec.field(default="", name="tf")
+    version: int = msgspec.field(default=0, name="v")
+
+
+def encode_event(event: AgentEvent) -> bytes:
+    return msgspec.msgpack.encode(msgspec.convert(event, _Wire, from_attributes=True))
+
+
+def decode_event(payload: bytes) -> AgentEvent:
+    """Raises `ValueError` or `msgspec.MsgspecError` if the payload is not an event."""
+    wire = msgspec.msgpack.decode(payload, type=_Wire)
+    uuid.UUID(wire.id)
+    return AgentEvent(**msgspec.structs.asdict(wire))
+
+
+def _with_new_id(event: AgentEvent) -> AgentEvent:
+    """Validate the event and return it with a new id. Raises `Rejected`, `TooLarge`."""
+    validate_event(event)
+    return msgspec.structs.replace(event, id=str(uuid.uuid4()))
 
 
 def validate_event(event: AgentEvent) -> None:
@@ -95,8 +147,7 @@ class LocalEvents:
 
     async def fire(self, event: AgentEvent) -> AgentEvent:
         """Store the event with a new id, and return it. Raises `Rejected`, `TooLarge`."""
-        validate_event(event)
-        fired = msgspec.structs.replace(event, id=str(uuid.uuid4()))
+        fired = _with_new_id(event)
         self.receive(fired)
         return fired
 
@@ -116,10 +167,70 @@ class LocalEvents:
     async def wait(self, timeout_s: float) -> bool:
         """Wait for the next event. Returns False after `timeout_s`."""
         changed = self._changed
-        with contextlib.suppress(TimeoutError):
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await changed.wait()
         return changed.is_set()
+
+
+class GossipEvents(LocalEvents):
+    """`registry.agent.facade.Events` over a gossip pool; `send` broadcasts a gossip event."""
+
+    def __init__(
+        self, send: Callable[[str, bytes], None], wanted: Callable[[AgentEvent], bool]
+    ) -> None:
+        super().__init__(wanted)
+        self._send = send
+        self._awaited: dict[str, asyncio.Event] = {}  # by the id of an event sent from here
+
+    async def fire(self, event: AgentEvent) -> AgentEvent:
+        """Send the event with a new id, and return once it is listed here.
+
+        Raises `Rejected`, `TooLarge`.
+        """
+        fired = _with_new_id(event)
+        returned = self._awaited[fired.id] = asyncio.Event()
+        try:
+            self._send(PREFIX + fired.name, encode_event(fired))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETURN_S):
+                    await returned.wait()
+        finally:
+            del self._awaited[fired.id]
+        return fired
+
+    def receive_gossip(self, name: str, payload: bytes) -> None:
+        """Store a gossip event whose name starts with `PREFIX`; drops invalid ones."""
+        try:
+            event = decode_event(payload)
+        except (ValueError, msgspec.MsgspecError) as problem:
+            logger.warning("dropped an event that cannot be read: name=%s error=%s", name, problem)
+            return
+        self.receive(event)
+        if returned := self._awaited.get(event.id):
+            returned.set()
+
+
+class EventsElsewhere:
+    """`registry.agent.facade.Events` for requests to another datacenter.
+
+    `fire` sends the event there. `list` returns the events that this agent has received.
+    """
+
+    def __init__(self, seen: Events, there: Backend) -> None:
+        self._seen, self._there = seen, there
+
+    async def fire(self, event: AgentEvent) -> AgentEvent:
+        """Send the event with a new id, and return it. Raises `Rejected`, `TooLarge`, `NoPath`."""
+        fired = _with_new_id(event)
+        await self._there.ask(FireCall(fired.name, encode_event(fired)))
+        return fired
+
+    def list(self, name: str = "") -> list[AgentEvent]:
+        return self._seen.list(name)
+
+    async def wait(self, timeout_s: float) -> bool:
+        return await self._seen.wait(timeout_s)
 
 
 def concerns(event: AgentEvent, node: str, services: dict[str, list[str]]) -> bool:

@@ -14,13 +14,13 @@ from contextlib import suppress
 
 import msgspec
 
-from registry.agent.gossip.gossip_events import NEW_LEADER
+from registry.agent.gossip.events import NEW_LEADER
 from registry.errors import NotFound, RegistryError, Unavailable
+from registry.membership.addresses import format_address
 from registry.membership.agent_tags import read_server
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
-from registry.server.members import host_port
 from registry.server.rpc.calls import KeysCall
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
@@ -50,8 +50,6 @@ class Pools:
         on_event: Callable[[str, bytes], None],
     ) -> None:
         self._datacenter = datacenter
-        self._lan_port = lan.bind[1]
-        self._wan_port = wan.bind[1] if wan is not None else 0
         self._on_member = on_member
         self._on_event = on_event
         self.lan = GossipPool(lan)
@@ -127,7 +125,7 @@ class Pools:
         if any(there.name == name for there in wan.members()):
             return
         try:
-            await wan.join([host_port(member.address, server.wan_join_port)])
+            await wan.join([format_address((member.address, server.wan_join_port))])
         except RegistryError as problem:
             logger.debug("could not bring a server into the WAN pool: error=%s", problem)
 
@@ -157,7 +155,7 @@ class Pools:
         pool = self.wan if wan else self.lan
         if pool is None:
             raise Unavailable("only servers are in the WAN pool")
-        return await pool.join([address], default_port=self._wan_port if wan else self._lan_port)
+        return await pool.join([address], default_port=pool.settings.bind[1])
 
     async def force_leave(self, node: str, *, prune: bool = False) -> None:
         """Mark a failed member as left in both pools. Raises `NotFound` if no member has that

@@ -189,10 +189,10 @@ class SerfCore:
         node_id = member_of(existing).tags.get("id", "")
         return bool(node_id) and node_id == member_of(other).tags.get("id")
 
-    def merge_allowed(self, nodes: Sequence[SwimNode]) -> str | None:
+    def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
         return self._context.settings.merge_error([member_of(node) for node in nodes])
 
-    def alive_allowed(self, node: SwimNode) -> str | None:
+    def alive_error(self, node: SwimNode) -> str | None:
         if (node.name, node.address) == (self._context.name, self._context.address):
             return None  # whether this member may be in the pool is decided by the other members
         return self._context.settings.merge_error([member_of(node)])

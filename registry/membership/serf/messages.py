@@ -159,6 +159,7 @@ class RelayMessage(msgspec.Struct, frozen=True):
     inner: Annotated[bytes, None] = b""  # follows the map
 
 
+#: The order is part of the protocol: the position of a message is its type byte.
 SerfMessage: TypeAlias = (
     LeaveIntent
     | JoinIntent
@@ -171,9 +172,6 @@ SerfMessage: TypeAlias = (
     | KeyResponse
     | RelayMessage
 )
-
-
-#: The type byte of a message is its position in `SerfMessage`.
 _KINDS: tuple[type[Any], ...] = get_args(SerfMessage)
 
 

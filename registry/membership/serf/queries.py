@@ -61,7 +61,7 @@ _RELAY_SINCE = 5
 _RAW_HEADER_BYTES = 2
 
 
-class QueryFlag(enum.IntFlag):
+class SerfQueryFlag(enum.IntFlag):
     """ACK requests an acknowledgement in a query, and marks the acknowledgement in a response."""
 
     ACK = 1
@@ -129,7 +129,7 @@ class QueryHandling:
             port=context.address[1],
             source=context.name,
             filters=tuple(encode_filter(filter_) for filter_ in question.filters),
-            flags=QueryFlag.ACK if question.wants_acks else 0,
+            flags=SerfQueryFlag.ACK if question.wants_acks else 0,
             relay_factor=question.relay_factor,
             timeout_ns=timeout_ms * 1_000_000,
             name=question.name,
@@ -158,7 +158,7 @@ class QueryHandling:
         query = self._open.get(response.query_id)
         if query is None or query.l_time != response.l_time:
             return
-        is_ack = bool(response.flags & QueryFlag.ACK)
+        is_ack = bool(response.flags & SerfQueryFlag.ACK)
         if not query.is_first(response.node, is_ack=is_ack):
             return
         payload = response.payload or b""
@@ -185,7 +185,7 @@ class QueryHandling:
         context = self._context
         if all_match(query.filters, context.name, context.tags, context.settings.compile_pattern):
             self._accept(query)
-        return not query.flags & QueryFlag.NO_BROADCAST
+        return not query.flags & SerfQueryFlag.NO_BROADCAST
 
     def _accept(self, query: QueryMessage) -> None:
         timeout_ms = min(max(query.timeout_ns // 1_000_000, 0), TIMEOUT_MS_MAX)
@@ -199,8 +199,8 @@ class QueryHandling:
             reply_to=(unpack_ip(query.address), query.port),
             relay_factor=query.relay_factor,
         )
-        if query.flags & QueryFlag.ACK:
-            self._send(event, QueryFlag.ACK, None)
+        if query.flags & SerfQueryFlag.ACK:
+            self._send(event, SerfQueryFlag.ACK, None)
         self._answerable[query.l_time, query.query_id] = event.deadline_ms
         if query.name.startswith(INTERNAL_PREFIX):
             self._answer_internal(event)

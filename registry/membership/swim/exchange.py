@@ -206,7 +206,7 @@ class Exchange:
         ours = {(entry.state, entry.versions) for entry in context.nodes}
         theirs = {(node.state, node.versions) for node in message.nodes}
         validate_versions(ours | theirs)
-        if join and (reason := context.delegate.merge_allowed(message.nodes)):
+        if join and (reason := context.delegate.merge_error(message.nodes)):
             raise RemoteProtocolError(reason)
         for number, node in enumerate(message.nodes, 1):
             self._merge_node(node)

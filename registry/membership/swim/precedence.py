@@ -133,7 +133,7 @@ class Precedence:
         if not 0 < versions.protocol_min <= versions.protocol_max:
             self._context.drop("versions", f"node={message.node} versions={versions}")
             return False
-        if reason := self._context.delegate.alive_allowed(_claimed_node(message)):
+        if reason := self._context.delegate.alive_error(_claimed_node(message)):
             self._context.drop("refused", f"node={message.node}: {reason}")
             return False
         return True

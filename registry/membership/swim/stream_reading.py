@@ -17,7 +17,6 @@ Source: gossip.md, sections 2.6, 2.7 and 7.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
-from contextlib import suppress
 from typing import Any, TypeAlias
 
 from registry.errors import RemoteProtocolError
@@ -102,9 +101,10 @@ class StreamBuffer:
 def _when_complete(read: Callable[[], Any]) -> Generator[None, None, Any]:
     """Return the result of `read`. Yields each time that it needs more bytes."""
     while True:
-        with suppress(Incomplete):
+        try:
             return read()
-        yield
+        except Incomplete:
+            yield
 
 
 class NoReply(RemoteProtocolError):

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 from registry.errors import ConfigError
+from registry.membership.addresses import format_address
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import RpcServer, RpcServerSettings
 from registry.rpc.stream import Hello
-from registry.server.members import host_port, server_of
+from registry.server.members import server_of
 from registry.server.rpc import identification, raft_transport
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.identification import Identification
@@ -50,7 +51,7 @@ class ServerNetwork:
             datacenter=settings.datacenter,
             node=settings.node_name,
             server_id=settings.server_id,
-            address=host_port(settings.advertise_host, settings.port),
+            address=format_address((settings.advertise_host, settings.port)),
         )
         self.addresses = AddressBook(settings.datacenter)
         self.addresses.on_change = self._address_changed

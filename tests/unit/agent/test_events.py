@@ -7,11 +7,11 @@ import pytest
 from registry.agent.gossip.events import (
     EVENTS_KEPT,
     AgentEvent,
+    GossipEvents,
     LocalEvents,
     concerns,
     validate_event,
 )
-from registry.agent.gossip.gossip_events import GossipEvents
 from registry.errors import Rejected, TooLarge
 
 

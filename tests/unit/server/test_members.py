@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from registry.server.members import is_client, server_of, servers_of
+from registry.membership.agent_tags import is_client
+from registry.server.members import server_of, servers_of
 from registry.values.members import MemberStatus
 from support.pool import client_member, server_id, server_member
 
@@ -37,6 +38,6 @@ def test_the_servers_of_a_datacenter() -> None:
 
 
 def test_clients_are_recognized_by_their_role() -> None:
-    assert is_client(client_member("c"))
-    assert not is_client(server_member("s"))
-    assert not is_client(client_member("x", role="other"))
+    assert is_client(client_member("c").tags)
+    assert not is_client(server_member("s").tags)
+    assert not is_client(client_member("x", role="other").tags)

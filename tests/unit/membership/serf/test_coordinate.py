@@ -14,7 +14,7 @@ import pytest
 from registry.membership.serf.coordinate import CoordinateClient
 from registry.values.coordinates import ERROR_MAX, HEIGHT_MIN, Coordinate
 
-VECTORS = Path(__file__).parent / "testdata" / "gossip"
+VECTORS = Path(__file__).parents[1] / "testdata" / "gossip"
 
 
 def client(seed: int = 1) -> CoordinateClient:

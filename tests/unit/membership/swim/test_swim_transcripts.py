@@ -62,7 +62,7 @@ from support.gossip_streams import receive_stream_request, stream_reply
 from support.swim import RecordingDelegate
 from support.transcripts import play
 
-TRANSCRIPTS = sorted((Path(__file__).parent / "testdata" / "swim").glob("*.txt"))
+TRANSCRIPTS = sorted((Path(__file__).parents[1] / "testdata" / "swim").glob("*.txt"))
 
 PORT = 8301
 

@@ -38,7 +38,7 @@ from registry.membership.serf.messages import (
 )
 from registry.values.coordinates import Coordinate
 
-VECTORS = sorted((Path(__file__).parent / "testdata" / "gossip").glob("*.json"))
+VECTORS = sorted((Path(__file__).parents[1] / "testdata" / "gossip").glob("*.json"))
 KINDS = {
     "leave_intent": 0,
     "join_intent": 1,

@@ -19,7 +19,7 @@ from registry.membership.serf.snapshot import (
     replay,
 )
 
-VECTORS = Path(__file__).parent / "testdata" / "gossip"
+VECTORS = Path(__file__).parents[1] / "testdata" / "gossip"
 
 
 @pytest.mark.parametrize("name", ["fact_snapshot_killed", "fact_snapshot_left"])

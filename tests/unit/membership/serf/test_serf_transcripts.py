@@ -17,7 +17,7 @@ from registry.state.regexp import compile_pattern
 from support.serf_pool import SerfTranscript
 from support.transcripts import play
 
-TRANSCRIPTS = sorted((Path(__file__).parent / "testdata" / "serf").glob("*.txt"))
+TRANSCRIPTS = sorted((Path(__file__).parents[1] / "testdata" / "serf").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)

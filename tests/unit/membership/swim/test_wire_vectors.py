@@ -40,7 +40,7 @@ from support.gossip_streams import encode_user_stream
 
 VECTORS = [
     json.loads(path.read_text())
-    for path in sorted((Path(__file__).parent / "testdata" / "gossip").glob("*.json"))
+    for path in sorted((Path(__file__).parents[1] / "testdata" / "gossip").glob("*.json"))
 ]
 UDP = [vector for vector in VECTORS if vector["transport"] == "udp"]
 TCP = [vector for vector in VECTORS if vector["transport"] == "tcp"]
