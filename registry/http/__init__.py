@@ -4,7 +4,8 @@ The life of a request: `protocol` reads it from the connection. `pipeline` appli
 to all endpoints, and calls the handler that `routing` finds among the routes of `app`. Handlers
 turn an `ApiRequest` into an `ApiResponse`, and `formatting` indents and compresses its body.
 `endpoints` has one module per family of endpoints, `shapes` the JSON bodies that they read and
-write, and `ui` what the web UI needs. `params` and `errors` have their common code.
+write, and `ui` what the web UI needs. A route lists its parameters (`operations`, `params`);
+from them `targets` resolves the datacenter of a request, and `openapi` makes the document.
 
 A node only uses `server.HttpServer(facade)` with `await start()` and `await stop()`. Start reading
 at `api`, then `pipeline`.

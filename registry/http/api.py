@@ -1,9 +1,8 @@
 """Request and response types of the API handlers, and the tables of routes.
 
-A handler is an async function from an `ApiRequest` to an `ApiResponse`. It does not depend on a web
-server, so the ASGI application and the fast path for frequent requests call the same functions.
-Each family of endpoints is a module with its own `Routes` table; `registry.http.app` joins the
-tables.
+A handler is an async function from an `ApiRequest` to an `ApiResponse`, or to a value that is sent
+as JSON. It does not depend on a web server. Each family of endpoints is a module with its own
+`Routes` table; `registry.http.app` joins the tables.
 """
 
 from __future__ import annotations
@@ -29,7 +28,14 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.hooks import Identity
-from registry.http.operations import INDEX_HEADERS, Answer, Body, Operation, Parameter, Refusal
+from registry.http.operations import (
+    Answer,
+    Body,
+    Operation,
+    Parameter,
+    Refusal,
+    indexed,
+)
 from registry.http.operations import HttpError as HttpError
 from registry.http.shared_reads import SharedReads
 from registry.state.base import ReadOptions, ReadResult
@@ -200,6 +206,7 @@ Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
 #: A handler, or a function that returns the value of a JSON response (None: no body).
 Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
 Part = Operation | Parameter | str | Body | Answer | Refusal
+Parts = tuple[Part, ...]
 
 
 class Route(NamedTuple):
@@ -232,8 +239,9 @@ class Routes:
         """
 
         def register(function: Function) -> Function:
-            returned = get_type_hints(function).get("return", ApiResponse)
             operations = _only(Operation, parts)
+            hints = {} if operations else get_type_hints(function)
+            returned = hints.get("return", ApiResponse)
             if not operations and (parts or returned is not ApiResponse):
                 operations = (_operation(function.__doc__ or "", returned, parts, more),)
             methods = self.table.setdefault(pattern, {})
@@ -256,11 +264,11 @@ class Routes:
         return self.add("DELETE", pattern, *parts, **more)
 
 
-def _only(kind: type[T], parts: tuple[Part, ...]) -> tuple[T, ...]:
+def _only(kind: type[T], parts: Parts) -> tuple[T, ...]:
     return tuple(part for part in parts if isinstance(part, kind))
 
 
-def _operation(doc: str, returned: Any, parts: tuple[Part, ...], more: dict[str, Any]) -> Operation:
+def _operation(doc: str, returned: Any, parts: Parts, more: dict[str, Any]) -> Operation:
     summary, _, about = doc.partition("\n")
     named = [part for part in parts if isinstance(part, Parameter | str)]
     operation = Operation(
@@ -279,7 +287,7 @@ def _answers(returned: Any) -> tuple[Answer, ...]:
     if returned is ApiResponse:
         return ()
     if get_origin(returned) is ReadResponse:
-        return (Answer(get_args(returned)[0], headers=INDEX_HEADERS),)
+        return (indexed(get_args(returned)[0]),)
     return (Answer(about="Done") if returned is type(None) else Answer(returned),)
 
 

@@ -58,17 +58,11 @@ def to_response(problem: Exception) -> ApiResponse:
         return response
     if isinstance(problem, errors.NotLeader):
         return text_response(NO_LEADER, 500)
-    if isinstance(problem, errors.RegistryError):
-        return _known(problem)
-    logger.error("Request handler failed: error=%s", type(problem).__name__, exc_info=problem)
-    return text_response(f"internal error: {type(problem).__name__}; the agent's log has more", 500)
-
-
-def _known(problem: errors.RegistryError) -> ApiResponse:
     if isinstance(problem, DefinitionRefused):
         return text_response(problem.reason, problem.status)
-    status = next((code for kind, code in ERROR_STATUS if isinstance(problem, kind)), 500)
-    response = text_response(str(problem), status)
-    if status == 429:
-        response.headers.append(("Retry-After", "1"))
-    return response
+    if isinstance(problem, errors.RegistryError):
+        status = next((code for kind, code in ERROR_STATUS if isinstance(problem, kind)), 500)
+        headers = (("Retry-After", "1"),) if status == 429 else ()
+        return to_response(HttpError(status, str(problem), headers))
+    logger.error("Request handler failed: error=%s", type(problem).__name__, exc_info=problem)
+    return text_response(f"internal error: {type(problem).__name__}; the agent's log has more", 500)

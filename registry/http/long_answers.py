@@ -35,13 +35,18 @@ async def list_response(meta: ReadResult, show: Callable[[Any], bytes | None]) -
 
 
 def _arrays(items: Iterator[bytes]) -> Iterator[bytes]:
-    array: list[bytes] = []
+    return (b"[%b]" % b",".join(batch) for batch in batches(items, PIECE_BYTES))
+
+
+def batches(items: Iterator[bytes], batch_bytes: int) -> Iterator[list[bytes]]:
+    """Yield the items in lists of about this size."""
+    batch: list[bytes] = []
     size = 0
     for item in items:
-        array.append(item)
+        batch.append(item)
         size += len(item)
-        if size >= PIECE_BYTES:
-            yield b"[%b]" % b",".join(array)
-            array, size = [], 0
-    if array:
-        yield b"[%b]" % b",".join(array)
+        if size >= batch_bytes:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

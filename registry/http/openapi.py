@@ -13,6 +13,7 @@ import inspect
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import count, groupby
+from operator import attrgetter
 from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
@@ -59,7 +60,7 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
 }
 
 #: Errors that `pipeline` may return for any request, and for one with an argument in its path.
-_BY_RIM: Final = (
+_BY_PIPELINE: Final = (
     Refusal(400, "…"),
     Refusal(403, BLOCKED),
     Refusal(403, RESTRICTED),
@@ -102,17 +103,10 @@ def _encoded(endpoints: Iterable[RoutedPattern]) -> bytes:
 
 def document(endpoints: Iterable[RoutedPattern]) -> dict[str, Any]:
     """Return the document as plain data."""
-    forms = sorted(
-        ((path, method, form) for path, method, form in forms_of(endpoints)),
-        key=lambda item: (item[0], _METHODS.index(item[1])),
-    )
-    shapes = _Shapes(form for _, _, form in forms)
-    shared = _Shared()
+    forms = sorted(forms_of(endpoints), key=lambda item: (item[0], _METHODS.index(item[1])))
+    shared = _Components([form for _, _, form in forms])
     paths = {
-        path: {
-            method.lower(): _operation(path, method, form, shapes, shared)
-            for _, method, form in group
-        }
+        path: {method.lower(): _operation(path, method, form, shared) for _, method, form in group}
         for path, group in groupby(forms, key=lambda item: item[0])
     }
     return {
@@ -127,7 +121,6 @@ def document(endpoints: Iterable[RoutedPattern]) -> dict[str, Any]:
         "tags": [{"name": tag} for tag in sorted({_tag(path) for path in paths})],
         "paths": paths,
         "components": {
-            "schemas": shapes.components,
             **shared.sections,
             "headers": {
                 name: {"description": about, "schema": dict(schema)}
@@ -141,11 +134,23 @@ def document(endpoints: Iterable[RoutedPattern]) -> dict[str, Any]:
     }
 
 
-class _Shared:
-    """Parameters and error responses, each defined once and then referenced."""
+class _Components:
+    """Types, parameters and error responses, each defined once and then referenced."""
 
-    def __init__(self) -> None:
-        self.sections: dict[str, dict[str, Any]] = {"parameters": {}, "responses": {}}
+    def __init__(self, forms: list[Operation]) -> None:
+        shapes = (part.shape for form in forms for part in (*form.answers, form.body) if part)
+        self._types = [shape for shape in shapes if not isinstance(shape, Mapping | None)]
+        self._schemas, named = msgspec.json.schema_components(
+            self._types, ref_template="#/components/schemas/{name}"
+        )
+        for struct in _structs(msgspec.inspect.multi_type_info(self._types)):
+            _release_unset(named[struct.__name__], struct)
+        self.sections = {"schemas": named, "parameters": {}, "responses": {}}
+
+    def schema(self, shape: Any) -> dict[str, Any]:
+        """Return the schema of a type. A schema is returned as it is."""
+        is_type = not isinstance(shape, Mapping)
+        return dict(self._schemas[self._types.index(shape)] if is_type else shape)
 
     def refer(self, section: str, name: str, value: dict[str, Any]) -> dict[str, Any]:
         """Return a reference to `value`. If its name is taken, add a number to it."""
@@ -175,7 +180,7 @@ def default_operation(pattern: str, handler: Handler) -> Operation:
 
 
 def _completed(pattern: str, form: Operation) -> Operation:
-    parameters, refusals = [*form.parameters, PRETTY], list(_BY_RIM)
+    parameters, refusals = [*form.parameters, PRETTY], list(_BY_PIPELINE)
     if pattern.startswith(NAMESPACED):
         parameters.extend(ABSENT)
     if form.path:
@@ -190,16 +195,14 @@ def _tag(path: str) -> str:
     return parts[2] if path.startswith("/v1/") and len(parts) > 2 else "root"
 
 
-def _operation(
-    path: str, method: str, form: Operation, shapes: _Shapes, shared: _Shared
-) -> dict[str, Any]:
+def _operation(path: str, method: str, form: Operation, shared: _Components) -> dict[str, Any]:
     words = [part.strip("{}") for part in path.split("/")]
     shown: dict[str, Any] = {
         "operationId": "_".join([method.lower(), *(word for word in words if word)]),
         "summary": form.summary,
         "tags": [_tag(path)],
         "parameters": [_parameter(each, shared) for each in form.all_parameters()],
-        "responses": _responses(form, shapes, shared),
+        "responses": _responses(form, shared),
     }
     if form.about:
         shown["description"] = form.about
@@ -207,12 +210,12 @@ def _operation(
         shown["requestBody"] = {
             "description": form.body.about,
             "required": form.body.required,
-            "content": {form.body.media: {"schema": shapes.schema(form.body.shape)}},
+            "content": {form.body.media: {"schema": shared.schema(form.body.shape)}},
         }
     return shown
 
 
-def _parameter(parameter: Parameter, shared: _Shared) -> dict[str, Any]:
+def _parameter(parameter: Parameter, shared: _Components) -> dict[str, Any]:
     schema = dict(parameter.schema)
     shown = {
         "name": parameter.name,
@@ -226,7 +229,7 @@ def _parameter(parameter: Parameter, shared: _Shared) -> dict[str, Any]:
     return shared.refer("parameters", parameter.name, shown)
 
 
-def _responses(form: Operation, shapes: _Shapes, shared: _Shared) -> dict[str, Any]:
+def _responses(form: Operation, shared: _Components) -> dict[str, Any]:
     found: dict[str, dict[str, Any]] = {}
     for answer in form.answers:
         shown = found.setdefault(str(answer.status), {"description": answer.about})
@@ -237,27 +240,19 @@ def _responses(form: Operation, shapes: _Shapes, shared: _Shared) -> dict[str, A
         if answer.shape is not NOTHING:
             content = shown.setdefault("content", {})
             for media in answer.media:
-                schema = shapes.schema(answer.shape)
+                schema = shared.schema(answer.shape)
                 known = content.get(media)
                 content[media] = {
                     "schema": {"anyOf": [known["schema"], schema]} if known else schema
                 }
-    for status, refusals in _by_status(form.all_refusals()).items():
-        known = str(status)
-        if known in found:
-            _add_refusals(found[known], status, refusals)
-        else:
-            refused: dict[str, Any] = {}
-            _add_refusals(refused, status, refusals)
-            found[known] = shared.refer("responses", known, refused)
+    status_of = attrgetter("status")
+    for status, refusals in groupby(sorted(form.all_refusals(), key=status_of), status_of):
+        name = str(status)
+        shown = found.get(name, {})
+        _add_refusals(shown, status, list(refusals))
+        if name not in found:
+            found[name] = shared.refer("responses", name, shown)
     return dict(sorted(found.items()))
-
-
-def _by_status(refusals: Iterable[Refusal]) -> dict[int, list[Refusal]]:
-    found: dict[int, list[Refusal]] = {}
-    for refusal in refusals:
-        found.setdefault(refusal.status, []).append(refusal)
-    return found
 
 
 def _add_refusals(shown: dict[str, Any], status: int, refusals: list[Refusal]) -> None:
@@ -272,28 +267,6 @@ def _add_refusals(shown: dict[str, Any], status: int, refusals: list[Refusal]) -
             patterns = "|".join(dict.fromkeys(refusal.pattern() for refusal in refusals))
             schema["pattern"] = f"^({patterns})$"
         shown.setdefault("content", {}).setdefault(TEXT_MEDIA, {"schema": schema})
-
-
-class _Shapes:
-    """The schemas of all types that operations use."""
-
-    def __init__(self, forms: Iterable[Operation]) -> None:
-        named: list[Any] = []
-        for form in forms:
-            shapes = [answer.shape for answer in form.answers]
-            shapes.extend([form.body.shape] if form.body else [])
-            named.extend(shape for shape in shapes if not _is_schema(shape) and shape not in named)
-        schemas, self.components = msgspec.json.schema_components(
-            named, ref_template="#/components/schemas/{name}"
-        )
-        self._known = list(zip(named, schemas, strict=True))
-        for struct in _structs(msgspec.inspect.multi_type_info(named)):
-            _release_unset(self.components[struct.__name__], struct)
-
-    def schema(self, shape: Any) -> dict[str, Any]:
-        if _is_schema(shape):
-            return dict(shape)
-        return dict(next(schema for known, schema in self._known if known == shape))
 
 
 def _structs(info: Any) -> set[type[msgspec.Struct]]:
@@ -319,7 +292,3 @@ def _release_unset(schema: dict[str, Any], struct: type[msgspec.Struct]) -> None
     spelt = zip(struct.__struct_fields__, struct.__struct_encode_fields__, strict=True)
     free = {shown for name, shown in spelt if UnsetType in get_args(hints[name])}
     schema["required"] = [name for name in schema.get("required", ()) if name not in free]
-
-
-def _is_schema(shape: Any) -> bool:
-    return shape is NOTHING or isinstance(shape, Mapping)

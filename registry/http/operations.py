@@ -196,6 +196,11 @@ class Answer(msgspec.Struct, frozen=True):
 PLAIN_TEXT: Final = Answer(TEXT, media=(TEXT_MEDIA,))
 
 
+def indexed(shape: Any, about: str = "OK", media: str = JSON_MEDIA) -> Answer:
+    """Describe a response with the index headers of a read."""
+    return Answer(shape, about, media=(media,), headers=INDEX_HEADERS)
+
+
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
     """One form of a route.
 

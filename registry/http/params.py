@@ -12,7 +12,16 @@ import msgspec
 from registry.goflags import BOOLEANS
 from registry.http.errors import NO_LEADER
 from registry.http.filter import TOO_LARGE
-from registry.http.operations import BOOLEAN, UINT64, Parameter, Parsed, QueryFlag, Refusal, one_of
+from registry.http.operations import (
+    BOOLEAN,
+    UINT64,
+    Answer,
+    Parameter,
+    Parsed,
+    QueryFlag,
+    Refusal,
+    one_of,
+)
 from registry.values.durations import DURATION, parse_duration
 
 #: Longest `?reason=`. It is stored with the write in the Raft log.
@@ -154,6 +163,7 @@ TAG: Final = Parameter("tag", "Return only services with this tag.", repeated=Tr
 CAS: Final = uint_parameter(
     "cas", "Write only if this is the index of the last change; 0: only if nothing exists yet."
 )
+WRITTEN: Final = Answer(bool, "Whether it was written")
 ENABLE: Final = Parsed(
     "enable",
     "True switches maintenance mode on, false switches it off.",

@@ -16,10 +16,11 @@ from registry.http.api import (
     encode_json,
     index_headers,
 )
+from registry.http.errors import to_error
 from registry.http.filter import Predicate, compile_filter, prepare_parser
 from registry.http.long_answers import list_response
-from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META, TAG
-from registry.state.base import Query, ReadResult
+from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
+from registry.state.base import Query, ReadResult, Refused
 from registry.state.pages import Pages
 
 T = TypeVar("T")
@@ -78,6 +79,8 @@ async def answer(
     `kind` is the type of the shown items, or None if the listing does not support filters.
     """
     meta, fits = await ask_filtered(request, query, kind, takes_pages=True)
+    if isinstance(meta.value, Refused):
+        raise to_error(meta.value, index_headers(meta))
     if not isinstance(meta.value, Pages):
         return read_response(request, query, meta, apply_filter(fits, map(show, meta.value)))
 
@@ -127,12 +130,8 @@ def node_meta(request: ApiRequest) -> dict[str, str]:
     return {key: value for key, _, value in pairs}
 
 
-def near(request: ApiRequest) -> str:
-    """Return the node to sort by, or ""."""
-    given: str = NEAR.of(request)
-    return request.agent.node_name if given == NEAR_AGENT else given
-
-
-def tags(request: ApiRequest) -> tuple[str, ...] | None:
-    """Return the values of `?tag=`, which may be repeated, or None if it is missing."""
-    return tuple(TAG.of(request)) or None
+def node_choice(request: ApiRequest) -> dict[str, Any]:
+    """Return the fields of a query for `?node-meta=`, and for `?near=`, the node to sort by."""
+    given = NEAR.of(request)
+    near = request.agent.node_name if given == NEAR_AGENT else given
+    return {"node_meta": node_meta(request), "near": near}

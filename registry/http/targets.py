@@ -3,7 +3,7 @@
 The pipeline resolves the target from the parameters that the operation declares, before the handler
 runs. The handler only gets the agent of that datacenter, so it cannot use another by mistake.
 
-Errors come in Consul's order: namespaces, consistency, blocking, the handler's own parameters and
+Errors come in this order: namespaces, consistency, blocking, the handler's own parameters and
 body. An unknown datacenter fails last, with the first read or write.
 """
 

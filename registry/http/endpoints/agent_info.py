@@ -21,16 +21,9 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render
 from registry.config.log_levels import level_of
+from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import ConfigError, NotFound, RegistryError
-from registry.http.api import (
-    TEXT_TYPE,
-    ApiRequest,
-    ApiResponse,
-    HttpError,
-    Routes,
-    empty_response,
-    json_response,
-)
+from registry.http.api import TEXT_TYPE, ApiRequest, ApiResponse, HttpError, Routes, json_response
 from registry.http.endpoints.coordinate import CoordinateView, point_view
 from registry.http.operations import (
     PLAIN_TEXT,
@@ -45,6 +38,7 @@ from registry.http.operations import (
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
 from registry.http.shapes.debug_config import debug_config, shown_config
+from registry.http.shapes.views import View, derived_from
 from registry.plugins.shown_settings import shown_unread
 from registry.values.members import Member
 from registry.values.quote import listed
@@ -102,17 +96,14 @@ class VersionObject(TypedDict):
     FIPS: str
 
 
-class ReloadItemObject(TypedDict):
-    Kind: str
-    Name: str
-    Change: str
-    Outcome: str
-    Detail: str
+@derived_from(ReloadItem)
+class ReloadItemObject(View, frozen=True):
+    pass
 
 
-class ReloadObject(TypedDict):
-    Items: list[ReloadItemObject]
-    Warnings: list[str]
+@derived_from(ReloadReport)
+class ReloadObject(View, frozen=True):
+    items: list[ReloadItemObject]
 
 
 class PluginObject(TypedDict):
@@ -202,7 +193,8 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
         "runtime": {
             "arch": _GO_ARCHITECTURES.get(platform.machine(), platform.machine()),
             "cpu_count": str(os.cpu_count() or 1),
-            "goroutines": str(_task_count()),
+            # Tasks and threads are the closest match.
+            "goroutines": str(len(asyncio.all_tasks()) + threading.active_count()),
             "max_procs": str(os.cpu_count() or 1),
             "os": sys.platform,
             "version": f"python{platform.python_version()}",
@@ -214,11 +206,6 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
     for name, values in agent.backend.statistics().items():
         blocks[name] = {**blocks.get(name, {}), **values}
     return blocks
-
-
-def _task_count() -> int:
-    """Count event loop tasks and threads, the closest match to goroutines."""
-    return len(asyncio.all_tasks()) + threading.active_count()
 
 
 def _local_statistics(agent: AgentFacade) -> dict[str, str]:
@@ -300,7 +287,7 @@ async def reload(request: ApiRequest) -> ApiResponse:
         report = await request.agent.reload()
     except ConfigError as problem:
         raise HttpError(500, str(problem)) from problem
-    return json_response(report.plain()) if report.items else empty_response()
+    return json_response(report.plain()) if report.items else ApiResponse()
 
 
 @routes.get("/v1/agent/plugins", Answer(list[PluginObject]))
@@ -363,8 +350,7 @@ async def host(request: ApiRequest) -> dict[str, Any]:
 
 
 def _host_facts(path: str) -> dict[str, Any]:
-    from registry.http.shapes.host_facts import (
-        host_facts,  # late: loads a library that few requests need
-    )
+    # Imported late: it loads a library that few requests need.
+    from registry.http.shapes.host_facts import host_facts
 
     return host_facts(path)

@@ -10,6 +10,7 @@ import hashlib
 import logging
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
@@ -135,18 +136,13 @@ def agent_service_view(service: LocalService) -> AgentServiceView:
         for name, each in sorted(given.tagged_addresses.items())
     }
     native = bool(given.connect and given.connect.get("Native"))
-    return AgentServiceView(
+    return AgentServiceView.of(
+        given,
         kind=given.kind or UNSET,
-        id=given.id,
         service=given.name,
-        tags=given.tags,
-        meta=given.meta,
-        port=given.port,
         ports=ports_view(given.ports),
-        address=given.address,
         tagged_addresses=addresses or UNSET,
         weights=WeightsView(weights.passing, weights.warning) if weights else WeightsView(1, 1),
-        enable_tag_override=given.enable_tag_override,
         content_hash=UNSET,
         proxy=proxy_view(given.proxy, local=True) if given.kind in _PROXY_KINDS else UNSET,
         connect={"Native": True} if native else UNSET,
@@ -194,11 +190,9 @@ async def service(request: ApiRequest) -> ApiResponse:
                 response = json_response(shown)
                 response.headers.append(("X-Consul-Contenthash", found_hash))
                 return response
-            try:
+            with suppress(TimeoutError):  # the next round returns the unchanged content
                 async with asyncio.timeout(left):
                     await waiter.event.wait()
-            except TimeoutError:
-                continue  # the next round returns the unchanged content
 
 
 # Health

@@ -14,7 +14,7 @@ from registry.http.bodies import json_body, read_json
 from registry.http.operations import Answer, Refusal
 from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
 from registry.http.shapes.body_readers import json_kind
-from registry.http.shapes.views import View
+from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.server.autopilot import ServerHealth
 from registry.server.rpc.calls import AutopilotCall
@@ -43,19 +43,14 @@ AutopilotObject: Any = TypedDict(  # type: ignore[misc]  # the fields are comput
 )
 
 
+#: Times of a server, which the API shows as texts.
+_TIMES = {"last_contact_ms": "LastContact", "stable_since_ms": "StableSince"}
+
+
+@derived_from(ServerHealth, **_TIMES)
 class ServerHealthObject(View, frozen=True):
-    id: str
-    name: str
-    address: str
-    serf_status: str
-    version: str
-    leader: bool
-    last_contact: str
-    last_term: int
-    last_index: int
-    healthy: bool
-    voter: bool
-    stable_since: str
+    last_contact_ms: str
+    stable_since_ms: str
 
 
 class AutopilotHealthObject(View, frozen=True):
@@ -64,17 +59,8 @@ class AutopilotHealthObject(View, frozen=True):
     servers: list[ServerHealthObject]
 
 
+@derived_from(ServerHealthObject, "leader", "voter", **_TIMES)
 class AutopilotServerObject(View, frozen=True):
-    id: str
-    name: str
-    address: str
-    serf_status: str
-    version: str
-    last_contact: str
-    last_term: int
-    last_index: int
-    healthy: bool
-    stable_since: str
     node_status: str
     read_replica: bool
     status: str
@@ -183,8 +169,8 @@ def server_health(server: ServerHealth) -> ServerHealthObject:
     contact_ns = server.last_contact_ms * MILLISECOND if server.last_contact_ms >= 0 else -1
     return ServerHealthObject.of(
         server,
-        last_contact=format_duration(contact_ns),
-        stable_since=since.isoformat(timespec="seconds").replace("+00:00", "Z"),
+        last_contact_ms=format_duration(contact_ns),
+        stable_since_ms=since.isoformat(timespec="seconds").replace("+00:00", "Z"),
     )
 
 

@@ -26,10 +26,9 @@ from registry.http.reads import (
     apply_filter,
     ask,
     ask_filtered,
-    near,
+    node_choice,
     node_meta,
     read_response,
-    tags,
 )
 from registry.http.shapes.body_readers import object_schema
 from registry.http.shapes.catalog_bodies import (
@@ -44,7 +43,6 @@ from registry.http.shapes.catalog_views import (
     NodeServiceView,
     NodeView,
     ServiceNodeView,
-    node_services_view,
     node_view,
     service_node_view,
     service_view,
@@ -114,9 +112,8 @@ _UNREGISTRABLE = rejections(
 async def register(request: ApiRequest) -> bool:
     """Register a node, and a service and checks on it."""
     command = await read_registration(request)
-    return bool(
-        await write(in_datacenter(request, command.datacenter), with_origin(request, command))
-    )
+    request = in_datacenter(request, command.datacenter)
+    return bool(await write(request, with_origin(request, command)))
 
 
 @routes.put(
@@ -135,6 +132,7 @@ async def deregister(request: ApiRequest) -> bool:
 @routes.get("/v1/catalog/datacenters", *CONSISTENCY, CACHED, Answer(list[str]))
 async def datacenters(request: ApiRequest) -> ApiResponse:
     """List the known datacenters, the nearest first."""
+    # `?dc=` is ignored: every datacenter gives the same list.
     known = await request.agent.datacenters.known()
     response = json_response([each.name for each in known] or [request.agent.datacenter])
     if request.cached is not None:
@@ -146,7 +144,7 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
 @routes.get("/v1/catalog/nodes", *READ, NEAR, NODE_META, FILTER)
 async def nodes(request: ApiRequest) -> ReadResponse[list[NodeView]]:
     """List the nodes."""
-    query = ListNodes(node_meta=node_meta(request), near=near(request))
+    query = ListNodes(**node_choice(request))
     return await answer(request, query, node_view, NodeView)
 
 
@@ -190,10 +188,9 @@ async def connect(request: ApiRequest) -> ReadResponse[list[ServiceNodeView]]:
 async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list[ServiceNodeView]]:
     query = ServiceNodes(
         name=SERVICE.of(request),
-        tags=tags(request),
+        tags=tuple(TAG.of(request)) or None,
         connect=connect,
-        node_meta=node_meta(request),
-        near=near(request),
+        **node_choice(request),
     )
     return await answer(request, query, service_node_view, ServiceNodeView)
 
@@ -206,10 +203,8 @@ async def node(request: ApiRequest) -> ReadResponse[NodeServicesView | None]:
     found: NodeServicesResult | None = meta.value
     if found is None:
         return read_response(request, query, meta, None)
-    shown = node_services_view(found)
-    by_id = {each.id: each for each in apply_filter(fits, shown.services.values())}
-    result = NodeServicesView(shown.node, by_id)
-    return read_response(request, query, meta, result)
+    by_id = {each.id: each for each in apply_filter(fits, map(service_view, found.services))}
+    return read_response(request, query, meta, NodeServicesView(node_view(found.node), by_id))
 
 
 @routes.get("/v1/catalog/node-services/", NODE_NAME, *READ, FILTER)

@@ -7,16 +7,8 @@ from typing import TypedDict
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
 from registry.http.bodies import json_body, read_json
 from registry.http.errors import accepted
-from registry.http.operations import (
-    INDEX_HEADERS,
-    Answer,
-    Refusal,
-    argument,
-    one_of,
-    rejections,
-    valid_text,
-)
-from registry.http.params import CAS, KNOWN_DATACENTER, READ
+from registry.http.operations import Refusal, argument, indexed, one_of, rejections, valid_text
+from registry.http.params import CAS, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import answer, ask, read_response
 from registry.http.targets import write
 from registry.state.mesh import entries
@@ -35,6 +27,7 @@ class EntryObject(TypedDict):
 
 _KIND = argument("kind", "The kind of entry.", schema=one_of(*entries.ENTRY_KINDS))
 _NAME = argument("name", "The name of the entry.")
+_ENTRY = (_KIND, "/", _NAME)
 _UNKNOWN_KIND = Refusal(400, "invalid config entry kind: …")
 _UNREADABLE_KIND = Refusal(500, _UNKNOWN_KIND.text)
 _NOT_FOUND = Refusal(404, 'Config entry not found for "…" / "…"')
@@ -46,7 +39,7 @@ _BAD_BODY = Refusal(400, "Bad request: Request decoding failed: …")
     KNOWN_DATACENTER,
     CAS,
     json_body({"oneOf": [entries.entry_schema(kind) for kind in entries.ENTRY_KINDS]}),
-    Answer(bool, "Whether it was written"),
+    WRITTEN,
     _BAD_BODY,
     *rejections(*entries.VALIDATION_ERRORS),
 )
@@ -62,16 +55,12 @@ async def put(request: ApiRequest) -> bool:
     return bool(await write(request, command))
 
 
-@routes.get(
-    "/v1/config/", _KIND, *READ, Answer(list[EntryObject], headers=INDEX_HEADERS), _UNREADABLE_KIND
-)
+@routes.get("/v1/config/", _KIND, *READ, indexed(list[EntryObject]), _UNREADABLE_KIND)
 @routes.get(
     "/v1/config/",
-    _KIND,
-    "/",
-    _NAME,
+    *_ENTRY,
     *READ,
-    Answer(EntryObject, headers=INDEX_HEADERS),
+    indexed(EntryObject),
     _UNREADABLE_KIND,
     _NOT_FOUND,
     summary="Show an entry",
@@ -91,13 +80,7 @@ async def get(request: ApiRequest) -> ApiResponse:
 
 
 @routes.delete(
-    "/v1/config/",
-    _KIND,
-    "/",
-    _NAME,
-    KNOWN_DATACENTER,
-    _UNKNOWN_KIND,
-    *rejections(*entries.CONFLICTS),
+    "/v1/config/", *_ENTRY, KNOWN_DATACENTER, _UNKNOWN_KIND, *rejections(*entries.CONFLICTS)
 )
 async def delete(request: ApiRequest) -> dict[str, str]:
     """Delete an entry."""

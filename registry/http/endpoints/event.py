@@ -20,21 +20,15 @@ from registry.http.operations import (
     rejections,
 )
 from registry.http.params import BLOCKING, DATACENTER
-from registry.http.shapes.views import View
+from registry.http.shapes.views import View, derived_from
 from registry.watch_views import event_index
 
 routes = Routes()
 
 
+@derived_from(AgentEvent)
 class EventObject(View, frozen=True):
-    id: str
-    name: str
     payload: str | None
-    node_filter: str
-    service_filter: str
-    tag_filter: str
-    version: int
-    l_time: int
 
 
 _EVENT = argument("name", "The name of the event.", "Missing name")

@@ -6,7 +6,7 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
 from registry.http.operations import Parsed, Refusal, argument, one_of
 from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG, parse_bool
-from registry.http.reads import answer, near, node_meta, tags
+from registry.http.reads import answer, node_choice, node_meta
 from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.mesh.entries import IngressHealth
@@ -38,22 +38,14 @@ async def node(request: ApiRequest) -> ReadResponse[list[CheckView]]:
 @routes.get("/v1/health/checks/", SERVICE, *READ, NEAR, NODE_META, FILTER)
 async def checks(request: ApiRequest) -> ReadResponse[list[CheckView]]:
     """List the checks of a service."""
-    query = ServiceChecks(
-        name=SERVICE.of(request),
-        node_meta=node_meta(request),
-        near=near(request),
-    )
+    query = ServiceChecks(name=SERVICE.of(request), **node_choice(request))
     return await answer(request, query, check_view, CheckView)
 
 
 @routes.get("/v1/health/state/", STATE, *READ, NEAR, NODE_META, FILTER)
 async def state(request: ApiRequest) -> ReadResponse[list[CheckView]]:
     """List the checks in a state."""
-    query = ChecksInState(
-        state=STATE.of(request),
-        node_meta=node_meta(request),
-        near=near(request),
-    )
+    query = ChecksInState(state=STATE.of(request), **node_choice(request))
     return await answer(request, query, check_view, CheckView)
 
 
@@ -83,10 +75,9 @@ async def ingress(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
 async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list[InstanceView]]:
     query = ServiceHealth(
         name=SERVICE.of(request),
-        tags=tags(request),
+        tags=tuple(TAG.of(request)) or None,
         passing_only=bool(PASSING.of(request)),
         connect=connect,
-        node_meta=node_meta(request),
-        near=near(request),
+        **node_choice(request),
     )
     return await answer(request, query, instance_view, InstanceView)

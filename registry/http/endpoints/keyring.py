@@ -6,7 +6,7 @@ from base64 import b64decode
 
 import msgspec
 
-from registry.http.api import ApiRequest, HttpError, Part, Routes
+from registry.http.api import ApiRequest, HttpError, Parts, Routes
 from registry.http.bodies import json_body
 from registry.http.operations import BOOLEAN, TEXT, Parsed, Refusal, rejections
 from registry.http.params import NO_BOOL, NO_INT, parse_bool
@@ -36,7 +36,7 @@ _LOCAL_ONLY = Parsed(
 _NO_KEYS = Refusal(500, "no gossip encryption is in use on this agent, so there is no keyring")
 _FAILURES = rejections("… error occurred:…", "… errors occurred:…")
 
-_KEYRING: tuple[Part, ...] = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
+_KEYRING: Parts = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
 _KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})
 
 

@@ -29,7 +29,6 @@ from registry.http.long_answers import list_response
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
-    INDEX_HEADERS,
     TEXT,
     TEXT_MEDIA,
     Answer,
@@ -38,9 +37,10 @@ from registry.http.operations import (
     QueryFlag,
     Refusal,
     argument,
+    indexed,
     rejections,
 )
-from registry.http.params import CAS, READ, REASON, uint_parameter
+from registry.http.params import CAS, READ, REASON, WRITTEN, uint_parameter
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, Query
 from registry.state.key_listings import KvKeys, KvList
@@ -81,11 +81,9 @@ _RELEASE = Parameter("release", "Release the lock of this session.", refusals=_B
 _FLAGS = uint_parameter("flags", "A number stored with the value.")
 #: Parameters of writes. Consistency parameters are validated but have no effect.
 _WRITE = (*READ, CAS, REASON, _CONFLICT)
-_ENTRIES = (
-    Answer(list[KvEntryObject], "The entries, values in base64", headers=INDEX_HEADERS),
-    Answer(list[str], headers=INDEX_HEADERS),  # with `keys`
-)
-_PLAIN = Answer(TEXT, media=(TEXT_MEDIA,), headers=INDEX_HEADERS)  # with `raw`
+_ENTRIES = indexed(list[KvEntryObject], "The entries, values in base64")
+_NAMES = indexed(list[str])  # with `keys`
+_PLAIN = indexed(TEXT, media=TEXT_MEDIA)  # with `raw`
 OVER_LIMIT = Refusal(413, "Request body(… bytes) too large, max size: … bytes. See ….")
 _VALUE = Body(BYTES, "The value, any bytes.", BYTES_MEDIA, required=False, refusals=(OVER_LIMIT,))
 
@@ -131,9 +129,14 @@ def key_json(key: bytes) -> bytes:
         return encode_json("".join(shown))
 
 
-@routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, *_ENTRIES, _PLAIN)
+@routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, _ENTRIES, _NAMES, _PLAIN)
 @routes.get(
-    "/v1/kv/", *_LISTING, *_ENTRIES, _NO_KEY, summary="List all keys, with `recurse` or `keys`"
+    "/v1/kv/",
+    *_LISTING,
+    _ENTRIES,
+    _NAMES,
+    _NO_KEY,
+    summary="List all keys, with `recurse` or `keys`",
 )
 async def get(request: ApiRequest) -> ApiResponse:
     """Read a key, or all keys with a prefix."""
@@ -168,16 +171,7 @@ async def _list(
     return await list_response(meta, show)
 
 
-@routes.put(
-    "/v1/kv/",
-    _KEY,
-    *_WRITE,
-    _FLAGS,
-    _ACQUIRE,
-    _RELEASE,
-    _VALUE,
-    Answer(bool, "Whether it was written"),
-)
+@routes.put("/v1/kv/", _KEY, *_WRITE, _FLAGS, _ACQUIRE, _RELEASE, _VALUE, WRITTEN)
 async def put(request: ApiRequest) -> ApiResponse:
     """Write a key: always, if unchanged (`cas`), or with a lock."""
     if not (key := _KEY.bytes_of(request)):

@@ -17,7 +17,10 @@ _ID = Parameter("id", "The id of the server.")
 _ADDRESS = Parameter("address", "Its address, `IP:port`; use either this or `id`.")
 _NEW_LEADER = Parameter("id", "The id of the new leader, by default the most up-to-date server.")
 _GLOBAL = Parameter("global", "Accepted, but only this datacenter is counted.", BOOLEAN)
-_NO_PEER = Refusal(500, '… "…" was not found in the Raft configuration')
+_NO_PEER = {
+    given: Refusal(500, f'{given.name} "…" was not found in the Raft configuration')
+    for given in (_ID, _ADDRESS)
+}
 
 #: Kinds of services that are always listed, even with a count of 0.
 _MESH_KINDS = (
@@ -66,7 +69,7 @@ async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     return {"Servers": facts.configuration, "Index": facts.configuration_index}
 
 
-@routes.delete("/v1/operator/raft/peer", DATACENTER, _ID, _ADDRESS, _NO_PEER)
+@routes.delete("/v1/operator/raft/peer", DATACENTER, _ID, _ADDRESS, *_NO_PEER.values())
 async def remove_peer(request: ApiRequest) -> None:
     """Remove a server from consensus."""
     if _ID.is_in(request) and _ADDRESS.is_in(request):
@@ -78,7 +81,7 @@ async def remove_peer(request: ApiRequest) -> None:
     facts = await request.agent.backend.ask(FactsCall())
     found = [server for server in facts.configuration if server[field] == given.of(request)]
     if not found:
-        raise _NO_PEER.error(given.name, given.of(request))
+        raise _NO_PEER[given].error(given.of(request))
     await request.agent.backend.ask(RemoveCall(server_id=found[0]["ID"]))
 
 

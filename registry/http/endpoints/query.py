@@ -15,6 +15,7 @@ from registry.http.api import (
     ApiRequest,
     ApiResponse,
     HttpError,
+    Parts,
     ReadResponse,
     Routes,
     index_headers,
@@ -23,15 +24,7 @@ from registry.http.api import (
 from registry.http.bodies import json_body
 from registry.http.endpoints.session import CreatedObject
 from registry.http.errors import accepted, to_error
-from registry.http.operations import (
-    BOOLEAN,
-    INDEX_HEADERS,
-    Answer,
-    Parsed,
-    Refusal,
-    argument,
-    rejections,
-)
+from registry.http.operations import BOOLEAN, Parsed, Refusal, argument, indexed, rejections
 from registry.http.params import (
     CACHED,
     DATACENTER,
@@ -197,6 +190,11 @@ def query_view(query: PreparedQuery) -> QueryView:
     return QueryView.of(query, template=template, service=service, dns_ttl=DnsView(query.dns_ttl))
 
 
+def _about_read(meta: ReadResult) -> tuple[int, int, bool, str]:
+    """Return the last four fields of a result. Bodies have nanoseconds, headers milliseconds."""
+    return 0, meta.last_contact_ms * MILLISECOND, meta.known_leader, CONSISTENCY_NAMES[meta.mode]
+
+
 def _found_view(found: InstanceHealth) -> FoundView:
     return FoundView(
         node_view(found.node),
@@ -222,25 +220,15 @@ _FIELDS = fields_of(
     service=struct(ServiceQuery, fields_of(ServiceQuery, failover=_read_failover)),
     dns=struct(lambda ttl="": ttl, fields(ttl=text)),
 )
+_BODY = json_body(object_schema(_FIELDS))
 
 
-async def _read_definition(request: ApiRequest, *, required: bool = True) -> PreparedQuery:
-    """Read the definition from the body, which may be missing if it is not `required`."""
-    given = {}
-    if required or _has_body(request):
-        given = await read_body(request, _FIELDS, "PreparedQuery")
-    given["dns_ttl"] = given.pop("dns", "")
-    return PreparedQuery(**given)
+async def _read_definition(request: ApiRequest) -> PreparedQuery:
+    given = await read_body(request, _FIELDS, "PreparedQuery")
+    return PreparedQuery(dns_ttl=given.pop("dns", ""), **given)
 
 
-def _has_body(request: ApiRequest) -> bool:
-    length = request.headers.get("content-length", "0")
-    return length != "0" or "transfer-encoding" in request.headers
-
-
-@routes.post(
-    "/v1/query", DATACENTER, json_body(object_schema(_FIELDS)), _HAS_ID, *_INVALID_DEFINITION
-)
+@routes.post("/v1/query", DATACENTER, _BODY, _HAS_ID, *_INVALID_DEFINITION)
 async def create(request: ApiRequest) -> CreatedObject:
     """Create a prepared query."""
     query = await _read_definition(request)
@@ -249,8 +237,7 @@ async def create(request: ApiRequest) -> CreatedObject:
         raise _HAS_ID.error()
     if error := query_error(query):
         raise HttpError(500, error)
-    created = await write(request, CreateQuery(query=query))
-    return {"ID": created}
+    return {"ID": await write(request, CreateQuery(query=query))}
 
 
 @routes.get("/v1/query", *READ)
@@ -259,33 +246,15 @@ async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryView]]:
     return await answer(request, ListQueries(), query_view)
 
 
+_BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)
+_EXECUTION: Parts = (*_BY_NAME, _EXECUTE, CACHED, NEAR, _CONNECT, indexed(ExecutionView))
+_EXPLANATION: Parts = (*_BY_NAME, _EXPLAIN, indexed(ExplanationView))
+
+
+@routes.get("/v1/query/", _ID, *READ, indexed(list[QueryView]), _NOT_FOUND, _NO_UUID)
+@routes.get("/v1/query/", *_EXECUTION, summary="Execute a prepared query")
 @routes.get(
-    "/v1/query/", _ID, *READ, Answer(list[QueryView], headers=INDEX_HEADERS), _NOT_FOUND, _NO_UUID
-)
-@routes.get(
-    "/v1/query/",
-    _NAME,
-    _EXECUTE,
-    *READ,
-    CACHED,
-    NEAR,
-    _LIMIT,
-    _CONNECT,
-    Answer(ExecutionView, headers=INDEX_HEADERS),
-    _NOT_FOUND,
-    *_UNRUNNABLE,
-    summary="Execute a prepared query",
-)
-@routes.get(
-    "/v1/query/",
-    _NAME,
-    _EXPLAIN,
-    *READ,
-    _LIMIT,
-    Answer(ExplanationView, headers=INDEX_HEADERS),
-    _NOT_FOUND,
-    *_UNRUNNABLE,
-    summary="Return the prepared query that a name resolves to",
+    "/v1/query/", *_EXPLANATION, summary="Return the prepared query that a name resolves to"
 )
 async def get(request: ApiRequest) -> ApiResponse:
     """Return a prepared query in a list."""
@@ -301,18 +270,13 @@ async def get(request: ApiRequest) -> ApiResponse:
     return read_response(request, query, meta, [query_view(_found(request, meta))])
 
 
-@routes.put(
-    "/v1/query/",
-    _ID,
-    DATACENTER,
-    json_body(object_schema(_FIELDS)),
-    *_INVALID_DEFINITION,
-    *_UNKNOWN,
-)
+@routes.put("/v1/query/", _ID, DATACENTER, _BODY, *_INVALID_DEFINITION, *_UNKNOWN)
 async def update(request: ApiRequest) -> None:
     """Replace a prepared query."""
     _validate_method(request)
-    query = await _read_definition(request, required=False)
+    headers = request.headers
+    has_body = headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
+    query = await _read_definition(request) if has_body else PreparedQuery()
     query = msgspec.structs.replace(query, id=_ID.of(request))
     if error := query_error(query):
         # Report an unknown id before errors in the definition.
@@ -394,10 +358,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         DnsView(execution.query.dns_ttl),
         ran.datacenter,
         ran.failovers,
-        0,
-        meta.last_contact_ms * MILLISECOND,  # bodies have nanoseconds, the header has milliseconds
-        meta.known_leader,
-        CONSISTENCY_NAMES[meta.mode],
+        *_about_read(meta),
     )
     return read_response(request, query, meta, result)
 
@@ -406,11 +367,5 @@ async def _explain(request: ApiRequest, name: str) -> ApiResponse:
     query = ExplainQuery(name=name)
     _LIMIT.of(request)  # validated, but has no effect here
     meta = await ask(request, query, at_once=True)
-    result = ExplanationView(
-        query_view(_found(request, meta)),
-        0,
-        meta.last_contact_ms * MILLISECOND,
-        meta.known_leader,
-        CONSISTENCY_NAMES[meta.mode],
-    )
+    result = ExplanationView(query_view(_found(request, meta)), *_about_read(meta))
     return read_response(request, query, meta, result)

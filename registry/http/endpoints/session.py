@@ -3,25 +3,17 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final, TypedDict, cast
+from typing import Any, Final, TypedDict
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.http.api import (
-    ApiRequest,
-    HttpError,
-    ReadResponse,
-    Routes,
-    encode_json,
-    index_headers,
-)
+from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.bodies import UNDECODABLE, decode_json, json_body
 from registry.http.endpoints.catalog import NODE_NAME
-from registry.http.long_answers import list_response
 from registry.http.operations import Refusal, argument, rejections
 from registry.http.params import DATACENTER, READ
-from registry.http.reads import ask
+from registry.http.reads import answer
 from registry.http.shapes.body_readers import (
     anything,
     fields_of,
@@ -32,7 +24,6 @@ from registry.http.shapes.body_readers import (
 )
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
-from registry.state.base import Query, Refused
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,
@@ -210,24 +201,16 @@ async def renew(request: ApiRequest) -> list[SessionObject]:
 @routes.get("/v1/session/info/", _SESSION, *READ, _NO_UUID)
 async def info(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """Return a session in a list, which is empty if it does not exist."""
-    return await _sessions(request, SessionInfo(id=_SESSION.of(request)))
+    return await answer(request, SessionInfo(id=_SESSION.of(request)), session_view)
 
 
 @routes.get("/v1/session/node/", NODE_NAME, *READ)
 async def of_node(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """List the sessions of a node."""
-    return await _sessions(request, SessionsOfNode(node=NODE_NAME.of(request)))
+    return await answer(request, SessionsOfNode(node=NODE_NAME.of(request)), session_view)
 
 
 @routes.get("/v1/session/list", *READ)
 async def list_all(request: ApiRequest) -> ReadResponse[list[SessionObject]]:
     """List all sessions."""
-    return await _sessions(request, SessionList())
-
-
-async def _sessions(request: ApiRequest, query: Query) -> ReadResponse[list[SessionObject]]:
-    meta = await ask(request, query, takes_pages=True)
-    if isinstance(meta.value, Refused):
-        raise HttpError(500, meta.value.reason, tuple(index_headers(meta)))
-    response = await list_response(meta, lambda session: encode_json(session_view(session)))
-    return cast("ReadResponse[list[SessionObject]]", response)
+    return await answer(request, SessionList(), session_view)

@@ -11,7 +11,7 @@ from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
 from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
-from registry.http.operations import BYTES, INDEX_HEADERS, Answer, Body, QueryFlag, Refusal
+from registry.http.operations import BYTES, Body, QueryFlag, Refusal, indexed
 from registry.http.params import DATACENTER, STALE
 from registry.http.shapes.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
 from registry.http.targets import validate_datacenter
@@ -35,12 +35,7 @@ _FILE = Body(BYTES, "The snapshot file.", CONTENT_TYPE, refusals=(BODY_TOO_LARGE
 _BUFFER_BYTES = 1 << 20
 
 
-@routes.get(
-    "/v1/snapshot",
-    DATACENTER,
-    STALE,
-    Answer(BYTES, "The snapshot file", media=(CONTENT_TYPE,), headers=INDEX_HEADERS),
-)
+@routes.get("/v1/snapshot", DATACENTER, STALE, indexed(BYTES, "The snapshot file", CONTENT_TYPE))
 async def save(request: ApiRequest) -> ApiResponse:
     """Return a snapshot of the replicated state."""
     dump = await request.agent.backend.ask(DumpCall())

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final, TypeVar
 
 import msgspec
@@ -33,6 +33,7 @@ from registry.errors import RegistryError
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedTopic, Item
+from registry.http.long_answers import batches
 from registry.http.operations import TEXT, Answer, Parameter, Refusal
 from registry.http.params import DATACENTER, INDEX
 from registry.http.targets import validate_datacenter
@@ -201,10 +202,13 @@ class _Follower:
 
     async def _everything(self, topic: FollowedTopic) -> list[bytes]:
         query = topic.kind.everything(topic.name)
+
+        def show(items: Iterable[Item]) -> list[bytes]:
+            events = (_change(topic, key, value) for key, value in items)
+            return [b"".join(batch) for batch in batches(events, PIECE_BYTES)]
+
         kind = (self._options.datacenter, topic.json)
-        return await self._shared.get(
-            kind, lambda: self._read(topic, query, lambda items: list(_pieces(topic, items)))
-        )
+        return await self._shared.get(kind, lambda: self._read(topic, query, show))
 
     async def _items(self, topic: FollowedTopic, names: Iterable[bytes]) -> bytes:
         """Return the events for the current values of these items."""
@@ -233,20 +237,6 @@ class _Follower:
         if isinstance(query, KvGet):
             found = [] if found is None else [(query.key, found)]
         return show(topic.kind.show(found))
-
-
-def _pieces(topic: FollowedTopic, items: Iterable[Item]) -> Iterator[bytes]:
-    """Yield the events of all items, joined to parts of about `PIECE_BYTES`."""
-    piece: list[bytes] = []
-    size = 0
-    for key, value in items:
-        piece.append(_change(topic, key, value))
-        size += len(piece[-1])
-        if size >= PIECE_BYTES:
-            yield b"".join(piece)
-            piece, size = [], 0
-    if piece:
-        yield b"".join(piece)
 
 
 def _change(topic: FollowedTopic, key: bytes, value: bytes) -> bytes:

@@ -82,17 +82,12 @@ def _lists(name: Callable[[Any], str], show: Callable[[Any], Any]) -> TopicView:
     return show_lists
 
 
-def _raw(name: str) -> bytes:
-    """Return the bytes of a key, which may be invalid UTF-8."""
-    return name.encode("utf-8", "surrogateescape")
-
-
 def _key(name: str) -> Query:
-    return KvGet(key=_raw(name))
+    return KvGet(key=name.encode("utf-8", "surrogateescape"))  # may be invalid UTF-8
 
 
 def _keys(name: str) -> Query:
-    return KvList(prefix=_raw(name))
+    return KvList(prefix=name.encode())
 
 
 def _service(name: str) -> Query:
@@ -139,9 +134,6 @@ WHOLE: Final = {
     ),
 }
 
-#: Topics whose name may be empty, which means all keys.
-_PREFIXES: Final = frozenset({"prefix", "names"})
-
 
 class FollowedTopic(NamedTuple):
     """A topic that a client follows."""
@@ -153,9 +145,9 @@ class FollowedTopic(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> FollowedTopic | None:
-        """Parse a topic. Return None if it does not exist."""
+        """Parse a topic. Return None if it does not exist. Only a prefix may be empty."""
         word, colon, name = text.partition(":")
         kind = (NAMED if colon else WHOLE).get(word)
-        if kind is None or (colon and not name and word not in _PREFIXES):
+        if kind is None or (colon and not name and kind.followed != "prefix"):
             return None
         return cls(encode_json(text), kind, name, recent.Followed(kind.followed, name.encode()))

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 
-from registry.background import in_background
+from registry.background import Pace, in_background
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
 from registry.http.bodies import decode_json, json_body
 from registry.http.endpoints.kv import OVER_LIMIT, KvEntryObject, body_within, entry_json
@@ -33,8 +33,8 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
+from registry.http.shapes.views import View, derived_from
 from registry.http.targets import parse_options, with_origin, write
-from registry.state.base import ReadResult
 from registry.state.txn import (
     OPERATIONS_MAX,
     TOO_MANY,
@@ -44,12 +44,14 @@ from registry.state.txn import (
     NodeOperation,
     ServiceOperation,
     Txn,
+    TxnError,
     TxnOperation,
     TxnOutcome,
     TxnRead,
     is_write,
 )
 from registry.values.catalog import Check, CheckSpec, Node, Service
+from registry.values.durations import MILLISECOND
 
 routes = Routes()
 
@@ -116,9 +118,9 @@ class ResultObject(TypedDict, total=False):
     Check: CheckView
 
 
-class TxnErrorObject(TypedDict):
-    OpIndex: int
-    What: str
+@derived_from(TxnError)
+class TxnErrorObject(View, frozen=True):
+    pass
 
 
 class TxnObject(TypedDict):
@@ -150,20 +152,41 @@ async def run(request: ApiRequest) -> ApiResponse:
     operations = _operations(request, await _decoded(request))
     if any(map(is_write, operations)):
         command = with_origin(request, Txn(operations=operations))
-        outcome: TxnOutcome = await write(request, command)
-        return await _response(outcome, lambda: _outcome_json(outcome))
+        return await _response(await write(request, command))
     meta = await request.agent.read(TxnRead(operations=operations), parse_options(request))
-    response = await _response(meta.value, lambda: _read_json(meta))
+    response = await _response(
+        meta.value,
+        Index=0,
+        LastContact=meta.last_contact_ms * MILLISECOND,
+        KnownLeader=meta.known_leader,
+        ConsistencyLevel="",
+    )
     # Transactions never block, so clients get no index to wait for.
     response.headers = index_headers(meta)[1:]
     return response
 
 
-async def _response(outcome: TxnOutcome, show: Callable[[], dict[str, Any]]) -> ApiResponse:
-    status = 409 if outcome.errors else 200
-    if len(outcome.results) <= _ROWS_MAX:
-        return json_response(show(), status=status)
-    return await in_background(lambda pace: json_response(show(), status=status))
+async def _response(outcome: TxnOutcome, **more: Any) -> ApiResponse:
+    """Return a `TxnObject` with the outcome and `more` fields."""
+    if outcome.errors:
+        errors = list(map(TxnErrorObject.of, outcome.errors))
+        return json_response({"Results": None, "Errors": errors, **more}, status=409)
+
+    def show(pace: Pace | None = None) -> ApiResponse:
+        results = list(map(_result_json, outcome.results))
+        return json_response({"Results": results, "Errors": None, **more})
+
+    return show() if len(outcome.results) <= _ROWS_MAX else await in_background(show)
+
+
+def _result_json(result: KvResult | Node | Service | Check) -> dict[str, Any]:
+    if isinstance(result, KvResult):
+        return {"KV": msgspec.Raw(entry_json(result.key, result.entry))}
+    if isinstance(result, Node):
+        return {"Node": node_view(result)}
+    if isinstance(result, Service):
+        return {"Service": service_view(result, null_tags=True)}
+    return {"Check": check_view(result, null_tags=True)}
 
 
 # Reading the body
@@ -209,33 +232,3 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
     if operation.verb == "get-or-empty":
         return replace(operation, verb="get", or_empty=True)
     return operation
-
-
-# Showing the outcome
-
-
-def _outcome_json(outcome: TxnOutcome) -> dict[str, Any]:
-    if outcome.errors:
-        errors = [{"OpIndex": error.op_index, "What": error.what} for error in outcome.errors]
-        return {"Results": None, "Errors": errors}
-    return {"Results": [_result_json(result) for result in outcome.results], "Errors": None}
-
-
-def _read_json(meta: ReadResult) -> dict[str, Any]:
-    return {
-        **_outcome_json(meta.value),
-        "Index": 0,
-        "LastContact": meta.last_contact_ms * 1_000_000,
-        "KnownLeader": meta.known_leader,
-        "ConsistencyLevel": "",
-    }
-
-
-def _result_json(result: KvResult | Node | Service | Check) -> dict[str, Any]:
-    if isinstance(result, KvResult):
-        return {"KV": msgspec.Raw(entry_json(result.key, result.entry))}
-    if isinstance(result, Node):
-        return {"Node": node_view(result)}
-    if isinstance(result, Service):
-        return {"Service": service_view(result, null_tags=True)}
-    return {"Check": check_view(result, null_tags=True)}

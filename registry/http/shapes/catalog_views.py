@@ -16,7 +16,7 @@ from msgspec import UNSET, UnsetType
 from registry.http.shapes.mesh_settings import ConnectSettings, ProxySettings, proxy_view
 from registry.http.shapes.views import View
 from registry.state.catalog.health import InstanceHealth
-from registry.state.catalog.queries import NodeServicesResult, ServiceInstance
+from registry.state.catalog.queries import ServiceInstance
 from registry.values.api_names import spelled
 from registry.values.catalog import Check, CheckSpec, Node, Service, ServicePort, Weights
 from registry.values.durations import format_duration
@@ -229,11 +229,6 @@ def instance_view(found: InstanceHealth) -> InstanceView:
         service_view(found.service),
         [check_view(check) for check in found.checks],
     )
-
-
-def node_services_view(found: NodeServicesResult) -> NodeServicesView:
-    services = {service.id: service_view(service) for service in found.services}
-    return NodeServicesView(node_view(found.node), services)
 
 
 #: Fields of `CheckSpec` with their names in the API.

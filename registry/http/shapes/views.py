@@ -28,15 +28,15 @@ def derived_from(
 ) -> Callable[[type[_View]], type[_View]]:
     """Return a decorator that gives a view the fields of a record in their order, `without` some.
 
-    The class states only the fields that have another type, and `names` those that have another
-    name in the API. A new field of the record is shown without a change of the view.
+    The class states only the fields that it adds or that have another type, and `names` those with
+    another name in the API. A new field of the record is shown without a change of the view.
     """
 
     def derive(view: type[_View]) -> Any:
         hints = get_type_hints(record) | get_type_hints(view)
         fields = [
             (name, hints[name], msgspec.field(name=names.get(name)))
-            for name in record.__struct_fields__
+            for name in dict.fromkeys(record.__struct_fields__ + view.__struct_fields__)
             if name not in without
         ]
         return msgspec.defstruct(view.__name__, fields, bases=(View,), module=view.__module__)
