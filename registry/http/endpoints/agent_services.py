@@ -209,7 +209,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     local = request.agent.local
     found = local.services.get(service_id)
     if found is None:
-        reason = f"ServiceId {service_id} not found"
+        reason = f"ServiceId {_SERVICE.of(request)} not found"
         if _wants_text(request):  # Consul sends this text as JSON
             return _with_reason(json_response(reason, status=404), reason)
         return _health_response(request, reason, ServiceHealthView(CRITICAL, None, None))

@@ -368,3 +368,8 @@ async def test_namespaces_are_rejected(api: httpx.AsyncClient) -> None:
     for path in ("service/register", "check/register", "maintenance", "check/pass/c"):
         status, text = await put(api, f"/agent/{path}?ns=x", {})
         assert (status, text.startswith("Bad request: Invalid query parameter")) == (400, True)
+
+
+async def test_health_of_an_id_that_is_not_utf8(api: httpx.AsyncClient) -> None:
+    answer = await api.get("/agent/health/service/id/%ff?format=text")
+    assert (answer.status_code, answer.json()) == (404, "ServiceId \ufffd not found")
