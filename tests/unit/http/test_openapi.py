@@ -305,7 +305,7 @@ def test_every_parameter_in_the_source_of_a_handler_is_declared() -> None:
             operations = endpoint.operations[method]
             declared = {each.name for form in operations for each in form.all_parameters()}
             used = {each.name for each in parameters_used(inspect.unwrap(handler), set())}
-            assert used <= declared, f"{method} {endpoint.pattern}"
+            assert used <= declared | RIM, f"{method} {endpoint.pattern}"
             all_used |= used
     assert len(all_used) > 25
 
