@@ -27,6 +27,7 @@ from registry.dns.resolver import Choose, Read, Recurse, Reply, Step, Steps, res
 from registry.dns.rules import Rules
 from registry.errors import ConfigError, NoPath, RegistryError
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
+from registry.server.members import host_port
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
@@ -188,7 +189,6 @@ class Answerer:
 
 
 def _log(request: DnsRequest, client: tuple[str, int], took_ns: int) -> None:
-    host, port = client
     logger.debug(
         "request served from client: name=%s type=%s class=%s latency=%s client=%s "
         "client_network=%s",
@@ -196,6 +196,6 @@ def _log(request: DnsRequest, client: tuple[str, int], took_ns: int) -> None:
         RdataType.to_text(RdataType.make(request.question.rdtype)),
         RdataClass.to_text(RdataClass.make(request.rdclass)),
         format_duration(took_ns),
-        f"[{host}]:{port}" if ":" in host else f"{host}:{port}",
+        host_port(*client),
         "tcp" if request.over_tcp else "udp",
     )

@@ -2,75 +2,25 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+from pkgutil import iter_modules
+
 from registry.agent.facade import AgentFacade
 from registry.config.web_ui import serves_ui
-from registry.http import openapi
-from registry.http.endpoints import (
-    acl,
-    agent_checks,
-    agent_info,
-    agent_maintenance,
-    agent_services,
-    autopilot,
-    catalog,
-    config_entries,
-    coordinate,
-    event,
-    health,
-    keyring,
-    kv,
-    operator,
-    profiling,
-    query,
-    root,
-    session,
-    snapshot,
-    status,
-    stream,
-    txn,
-)
+from registry.http import endpoints, openapi, ui
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.plugin_routes import add_plugin_routes
 from registry.http.routing import Router
-from registry.http.ui import actions as ui_actions
-from registry.http.ui import catalog as internal_ui
-from registry.http.ui import console as ui_console
-from registry.http.ui import files as ui_files
-from registry.http.ui import panels
-from registry.http.ui import search as ui_search
-from registry.http.ui import summary as ui_summary
+from registry.http.ui import files, panels
 
-#: Modules with a `routes` table.
-FAMILIES = (
-    acl,
-    agent_checks,
-    agent_info,
-    agent_maintenance,
-    agent_services,
-    autopilot,
-    catalog,
-    config_entries,
-    coordinate,
-    event,
-    health,
-    internal_ui,
-    keyring,
-    kv,
-    operator,
-    panels,
-    profiling,
-    query,
-    root,
-    session,
-    snapshot,
-    status,
-    stream,
-    txn,
-    ui_actions,
-    ui_console,
-    ui_search,
-    ui_summary,
-)
+_MODULES = [
+    import_module(f"{package.__name__}.{module.name}")
+    for package in (endpoints, ui)
+    for module in iter_modules(package.__path__)
+]
+
+#: The modules of both packages that have a `routes` table.
+FAMILIES = tuple(module for module in _MODULES if hasattr(module, "routes"))
 
 
 def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
@@ -79,7 +29,7 @@ def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
     router.include(openapi.routes_of(router))
     if serves_ui(agent.config):
         router.include(panels.pages_of(agent.config))
-        router.include(ui_files.routes_of(agent.config))
+        router.include(files.routes_of(agent.config))
     middleware = None
     if (plugins := agent.plugins) is not None:
         plugins.ui_panels()  # load the panels now instead of during the first page request

@@ -13,6 +13,7 @@ import logging
 import re
 import time
 from collections.abc import AsyncIterator, Mapping
+from functools import cache
 from html import escape
 from typing import Any
 
@@ -20,7 +21,6 @@ import msgspec
 from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
-from registry.agent.telemetry.metrics import Meter
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
     ApiRequest,
@@ -38,6 +38,7 @@ from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
 from registry.http.shared_reads import SharedReads
 from registry.http.targets import resolve
+from registry.server.members import host_port
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
@@ -111,7 +112,7 @@ class RequestPipeline:
         self._shared = SharedReads()
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
-        self._timers: dict[tuple[str, str], Meter] = {}
+        self._timer = cache(lambda *route: self.agent.metrics.timer(_metric_name(*route)))
         self.configure(agent)
 
     def install(self, router: Router, middleware: PluginMiddleware | None = None) -> None:
@@ -201,7 +202,8 @@ class RequestPipeline:
         try:
             query = parse_query(incoming.query)
         except ValueError as problem:
-            logger.error("Failed to decode query: from=%s error=%s", _address(incoming), problem)
+            client = host_port(*incoming.client)
+            logger.error("Failed to decode query: from=%s error=%s", client, problem)
             return ApiResponse(500, headers=[("Vary", "Accept-Encoding")])
         request = ApiRequest(
             agent=self.agent,
@@ -231,7 +233,7 @@ class RequestPipeline:
         except Exception as problem:  # every error gets a response
             response = _error_response(request, incoming, problem)
         took_ns = time.perf_counter_ns() - started
-        self._timer(request).add(took_ns / 1_000_000)
+        self._timer(request.method, request.pattern).add(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
             latency = format_duration(took_ns)
             logger.debug("Request finished: %s latency=%s", _described(request, incoming), latency)
@@ -273,13 +275,6 @@ class RequestPipeline:
         if not any(mapped in network for network in self._writers):
             raise HttpError(403, RESTRICTED)
 
-    def _timer(self, request: ApiRequest) -> Meter:
-        key = (request.method, request.pattern)
-        timer = self._timers.get(key)
-        if timer is None:
-            timer = self._timers[key] = self.agent.metrics.timer(_metric_name(*key))
-        return timer
-
 
 def _error_response(
     request: ApiRequest, incoming: IncomingRequest, problem: Exception
@@ -303,11 +298,6 @@ def _metric_name(method: str, pattern: str) -> str:
     return ".".join(["http", method, *parts])
 
 
-def _address(incoming: IncomingRequest) -> str:
-    host, port = incoming.client
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
     """Describe a request for the log. Hide ACL tokens, in the query and in ACL paths."""
     url = incoming.raw_path.decode("latin-1")
@@ -319,7 +309,7 @@ def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
         url = url.replace(request.argument.partition("/")[0], "<hidden>")
     if len(url) > _SHOWN_URL_MAX:
         url = f"{url[:_SHOWN_URL_MAX]}…({len(url)} characters)"
-    return f"method={request.method} url={url} from={_address(incoming)}"
+    return f"method={request.method} url={url} from={host_port(*incoming.client)}"
 
 
 def _quoted(text: str) -> str:

@@ -366,8 +366,9 @@ class ApiProtocol(asyncio.Protocol):
             self._take_body(exchange)
         if exchange.is_answered and exchange.keep_alive:
             self._answer_next()
-            self._regulate_reading()
             self._progress.set()
+            if self._reading_paused:
+                self._regulate_reading()
         elif exchange is self._receiving:
             self._close_gently(b"")
         else:

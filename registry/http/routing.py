@@ -82,7 +82,7 @@ class Router:
     def redirect(self, path: str) -> str | None:
         """Return the path to redirect to, or None if `path` needs no redirect."""
         clean = clean_path(path)
-        if clean not in self._patterns and clean + "/" in self._patterns:
+        if clean + "/" in self._patterns and clean not in self._patterns:
             return clean + "/"
         return clean if clean != path else None
 

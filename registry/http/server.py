@@ -27,6 +27,7 @@ from registry.errors import ConfigError
 from registry.http.app import build_routes
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines
+from registry.server.members import host_port
 
 logger = logging.getLogger("registry.http")
 
@@ -154,7 +155,7 @@ class HttpServer:
             self.addresses.append(name)
         else:
             self.addresses.append((name[0], name[1]))
-            name = f"[{name[0]}]:{name[1]}" if ":" in name[0] else f"{name[0]}:{name[1]}"
+            name = host_port(*name[:2])
         logger.info("Started HTTP server: address=%s tls=%s", name, str(listener.tls).lower())
 
     async def run(self) -> None:

@@ -9,27 +9,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final, Literal, TypedDict
+from typing import Final, Literal, TypedDict, cast
 
 from registry.agent.local.maintenance import maintenance_check, maintenance_id
 from registry.errors import NotFound
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
-from registry.http.operations import Answer, Parameter, Refusal
+from registry.http.api import ApiRequest, HttpError, Routes
+from registry.http.operations import Parameter, Refusal
 from registry.http.params import DATACENTER, ENABLE, REASON
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, ReadOptions
+from registry.state.catalog import orders
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.health import NodeHealth, NodeOverview
-from registry.state.catalog.orders import (
-    BEGIN_MAINTENANCE,
-    END_MAINTENANCE,
-    FILE,
-    HTTP,
-    REMOVE,
-    AgentOrders,
-    OrdersOfNode,
-    RegistrationSource,
-)
+from registry.state.catalog.orders import AgentOrders, OrdersOfNode, RegistrationSource
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 
 routes = Routes()
@@ -53,9 +45,11 @@ _SERVICE: Final = Parameter(
 )
 _TOO_OLD: Final = Refusal(409, "server … is too old for this change…")
 
+_Source = Literal["file", "http", "catalog"]
+
 
 class OriginObject(TypedDict):
-    Source: Literal["file", "http", "catalog"]
+    Source: _Source
     Detail: str
 
 
@@ -69,8 +63,8 @@ class MaintenanceObject(TypedDict):
     Note: str
 
 
-@routes.get("/v1/internal/ui/origins", DATACENTER, _NODE, Answer(dict[str, OriginObject]))
-async def origins(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/internal/ui/origins", DATACENTER, _NODE)
+async def origins(request: ApiRequest) -> dict[str, OriginObject]:
     """Return where the services of a node were registered.
 
     By service id: `file` with its path, `http` with the address of the client that registered it
@@ -78,13 +72,11 @@ async def origins(request: ApiRequest) -> ApiResponse:
     earlier versions are missing. A new service may appear a minute later.
     """
     target = await _find_target(request)
-    return json_response(
-        {
-            service.id: {"Source": source.kind, "Detail": source.detail}
-            for service in target.node.services
-            if (source := target.source(service.id)) is not None
-        }
-    )
+    return {
+        service.id: {"Source": cast("_Source", source.kind), "Detail": source.detail}
+        for service in target.node.services
+        if (source := target.source(service.id)) is not None
+    }
 
 
 @routes.put(
@@ -93,11 +85,10 @@ async def origins(request: ApiRequest) -> ApiResponse:
     _NODE,
     _SERVICE,
     REASON,
-    Answer(RemovedObject),
     _TOO_OLD,
     Refusal(409, "the agent of … is running…"),
 )
-async def remove(request: ApiRequest) -> ApiResponse:
+async def remove(request: ApiRequest) -> RemovedObject:
     """Remove a service instance or a node permanently.
 
     An instance leaves the catalog at once, and the agent that it was registered with deregisters
@@ -111,24 +102,15 @@ async def remove(request: ApiRequest) -> ApiResponse:
         await _write(request, Deregister(node=target.name, service_id=service_id))
         note = ""
     else:
-        note = await _give_order(request, target, service_id, REMOVE)
+        note = await _give_order(request, target, service_id, orders.REMOVE)
         source = target.source(service_id)
-        if not note and source is not None and source.kind == FILE:
+        if not note and source is not None and source.kind == orders.FILE:
             note = f"it is defined in {source.detail} and comes back when that agent restarts"
-    return json_response({"Removed": True, "Note": note})
+    return {"Removed": True, "Note": note}
 
 
-@routes.put(
-    "/v1/internal/ui/maintenance",
-    DATACENTER,
-    _NODE,
-    _SERVICE,
-    ENABLE,
-    REASON,
-    Answer(MaintenanceObject),
-    _TOO_OLD,
-)
-async def maintenance(request: ApiRequest) -> ApiResponse:
+@routes.put("/v1/internal/ui/maintenance", DATACENTER, _NODE, _SERVICE, ENABLE, REASON, _TOO_OLD)
+async def maintenance(request: ApiRequest) -> MaintenanceObject:
     """Switch maintenance mode of a service instance or a node on or off.
 
     Works for the nodes of all agents. The checks show `reason`. `Note` says if the agent has not
@@ -141,9 +123,9 @@ async def maintenance(request: ApiRequest) -> ApiResponse:
         await _write(request, _maintenance_check(target.name, service_id, enabled, reason))
         note = ""
     else:
-        kind = BEGIN_MAINTENANCE if enabled else END_MAINTENANCE
+        kind = orders.BEGIN_MAINTENANCE if enabled else orders.END_MAINTENANCE
         note = await _give_order(request, target, service_id, kind, reason)
-    return json_response({"Enabled": enabled, "Note": note})
+    return {"Enabled": enabled, "Note": note}
 
 
 class _Target:
@@ -160,7 +142,7 @@ class _Target:
         if self.agent is None or service_id == SERVERS_SERVICE_ID:
             return RegistrationSource("catalog")
         told = self.standing.sources
-        return None if told is None else told.get(service_id, RegistrationSource(HTTP))
+        return None if told is None else told.get(service_id, RegistrationSource(orders.HTTP))
 
     def wanted_service(self, request: ApiRequest) -> str:
         """Return `?service=`. Raise `HttpError` if the instance is missing or protected."""

@@ -1,9 +1,9 @@
-"""`/v1/internal/ui`: times of changes, problems, locks and the state of servers, for the web UI."""
+"""`/v1/internal/ui`: totals, changes, problems, locks and the state of servers, for the web UI."""
 
 from __future__ import annotations
 
 import time
-from typing import Any, TypedDict
+from typing import TypedDict
 
 import msgspec
 
@@ -12,29 +12,35 @@ from registry.http.endpoints.kv import key_json
 from registry.http.operations import Answer, Parameter
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
+from registry.http.shapes.views import View
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
-from registry.state.catalog.flapping import FlappingCheck, FlappingChecks
+from registry.state.catalog.flapping import FlappingChecks
+from registry.state.catalog.queries import CountUsage
+from registry.state.key_listings import COUNTED_MAX, KvCount
 from registry.state.locks import LockWaits
+from registry.state.recent import LastChange, LastChanges
 from registry.state.times import ChangeTimes
 
 routes = Routes()
 
+CHANGES_MAX = 12
+
 _SESSION = Parameter("session", "The ID of the session.")
 
 
-class FlappingObject(TypedDict):
-    Node: str
-    CheckID: str
-    Name: str
-    ServiceName: str
-    Changes: int
-    SinceMs: int
+class FlappingObject(View, frozen=True):
+    node: str
+    check_id: str
+    name: str
+    service_name: str
+    changes: int
+    since_ms: int
 
 
-class OverviewObject(TypedDict):
-    Flapping: list[FlappingObject]
-    WaitsForRestart: list[str]
+class OverviewObject(View, frozen=True):
+    flapping: list[FlappingObject]
+    waits_for_restart: tuple[str, ...]
 
 
 class WaitObject(TypedDict):
@@ -42,24 +48,62 @@ class WaitObject(TypedDict):
     Count: int
 
 
-class ServerObject(TypedDict):
-    ID: str
+class ServerObject(View, frozen=True):
+    id: str
+    name: str
+    address: str
+    voter: bool
+    healthy: bool
+    leader: bool
+    applied_index: int
+    commit_index: int
+    lag_entries: int
+    last_contact_ms: int
+    version: str
+
+
+class ClusterObject(View, frozen=True):
+    leader: str
+    term: int
+    servers: list[ServerObject]
+
+
+class ChangeObject(TypedDict):
+    """`Kind` is "key", "service" or "node". Names of services and nodes are lower-case."""
+
+    Kind: str
     Name: str
-    Address: str
-    Voter: bool
-    Healthy: bool
-    Leader: bool
-    AppliedIndex: int
-    CommitIndex: int
-    LagEntries: int
-    LastContactMs: int
-    Version: str
+    Index: int
 
 
-class ClusterObject(TypedDict):
-    Leader: str
-    Term: int
-    Servers: list[ServerObject]
+class TotalsObject(View, frozen=True):
+    """Totals. `HasMoreKeys`: counting stopped at `Keys`, and there may be more."""
+
+    nodes: int
+    services: int
+    instances: int
+    keys: int
+    has_more_keys: bool
+    changes: list[ChangeObject]
+
+
+@routes.get("/v1/internal/ui/summary", DATACENTER)
+async def summary(request: ApiRequest) -> TotalsObject:
+    """Return totals and the latest changes.
+
+    Shows changes since the responding server started.
+    """
+    options = request.options
+    read = request.agent.read
+    usage = (await read(CountUsage(), options)).value
+    keys = (await read(KvCount(), options)).value
+    changes = (await read(LastChanges(limit=CHANGES_MAX), options)).value
+    shown = list(map(_shown, changes))
+    return TotalsObject.of(usage, keys=keys, has_more_keys=keys == COUNTED_MAX, changes=shown)
+
+
+def _shown(change: LastChange) -> dict[str, object]:
+    return {"Kind": change.kind, "Name": msgspec.Raw(key_json(change.name)), "Index": change.index}
 
 
 @routes.get("/v1/internal/ui/times", *READ)
@@ -88,8 +132,8 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
     )
 
 
-@routes.get("/v1/internal/ui/overview", DATACENTER, Answer(OverviewObject))
-async def overview(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/internal/ui/overview", DATACENTER)
+async def overview(request: ApiRequest) -> OverviewObject:
     """List problems that no other page shows.
 
     `Flapping`: checks whose status has changed four times or more in the last ten minutes, as far
@@ -98,24 +142,11 @@ async def overview(request: ApiRequest) -> ApiResponse:
     """
     query = FlappingChecks(now_ms=time.time_ns() // 1_000_000)
     found = await request.agent.read(query, request.options)
-    flapping = [_flapping(check) for check in found.value]
-    waiting = request.agent.pending_restart
-    return json_response({"Flapping": flapping, "WaitsForRestart": waiting})
+    return OverviewObject(list(map(FlappingObject.of, found.value)), request.agent.pending_restart)
 
 
-def _flapping(check: FlappingCheck) -> dict[str, Any]:
-    return {
-        "Node": check.node,
-        "CheckID": check.check_id,
-        "Name": check.name,
-        "ServiceName": check.service_name,
-        "Changes": check.changes,
-        "SinceMs": check.since_ms,
-    }
-
-
-@routes.get("/v1/internal/ui/cluster", DATACENTER, Answer(ClusterObject))
-async def cluster(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/internal/ui/cluster", DATACENTER)
+async def cluster(request: ApiRequest) -> ClusterObject:
     """Return how far each server has replicated the log.
 
     As the leader knows it. `CommitIndex` is the last committed entry that a server has,
@@ -123,29 +154,13 @@ async def cluster(request: ApiRequest) -> ApiResponse:
     it lacks. `LastContactMs` is how long its response is overdue, -1 if there was none.
     """
     report = await request.agent.backend.ask(AutopilotCall())
-    return json_response(
-        {
-            "Leader": next((server.id for server in report.servers if server.leader), ""),
-            "Term": report.term,
-            "Servers": [_server(server, report) for server in report.servers],
-        }
-    )
+    leader = next((server.id for server in report.servers if server.leader), "")
+    return ClusterObject(leader, report.term, [_server(each, report) for each in report.servers])
 
 
-def _server(server: ServerHealth, report: AutopilotReport) -> dict[str, Any]:
+def _server(server: ServerHealth, report: AutopilotReport) -> ServerObject:
     # A leader of an earlier version does not report its commit index.
     committed = min(server.last_index, report.commit_index or server.last_index)
-    return {
-        "ID": server.id,
-        "Name": server.name,
-        "Address": server.address,
-        "Voter": server.voter,
-        "Healthy": server.healthy,
-        "Leader": server.leader,
-        # Servers apply committed entries at once.
-        "AppliedIndex": committed,
-        "CommitIndex": committed,
-        "LagEntries": max(0, report.commit_index - server.last_index),
-        "LastContactMs": server.last_contact_ms,
-        "Version": server.version,
-    }
+    lag = max(0, report.commit_index - server.last_index)
+    # Servers apply committed entries at once.
+    return ServerObject.of(server, applied_index=committed, commit_index=committed, lag_entries=lag)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Any
 
-import msgspec
+from registry.http.shapes.views import View
 
 #: Styles of all pages. All colours have a contrast of at least 4.5 to 1.
 _COLOURS = """
@@ -115,10 +115,14 @@ LIST_POLICY = (
 HEIGHT_PX_MIN, HEIGHT_PX_MAX = 80, 1600
 
 
-class PanelInfo(msgspec.Struct, frozen=True):
-    """The data of a panel that the pages show."""
+class PanelObject(View, frozen=True):
+    """A panel. `Page` is "overview", "node", "service" or "key".
+
+    For the last three, `Path` needs the name of the node, service or key as `?subject=`.
+    """
 
     plugin: str
+    slug: str
     title: str
     page: str
     path: str
@@ -135,7 +139,7 @@ def framed(title: str, html: str, theme: str = "") -> str:
     return _document(title, _FRAME_CSS, html, theme)
 
 
-def failed(panel: PanelInfo, reason: str, theme: str = "") -> str:
+def failed(panel: PanelObject, reason: str, theme: str = "") -> str:
     """Return the document to show if a panel fails."""
     return framed(
         panel.title,
@@ -149,7 +153,7 @@ def failed(panel: PanelInfo, reason: str, theme: str = "") -> str:
 
 
 def listed(
-    node: str, datacenter: str, panels: Sequence[PanelInfo], plugins: Iterable[Mapping[str, Any]]
+    node: str, datacenter: str, panels: Sequence[PanelObject], plugins: Iterable[Mapping[str, Any]]
 ) -> str:
     """Return the page that lists all panels. `plugins` has the format of `/v1/agent/plugins`."""
     overview = [panel for panel in panels if panel.page == "overview"]
@@ -173,7 +177,7 @@ def _document(title: str, style: str, body: str, theme: str = "") -> str:
     )
 
 
-def _cards(panels: Sequence[PanelInfo]) -> str:
+def _cards(panels: Sequence[PanelObject]) -> str:
     if not panels:
         return (
             '<h2>Overview</h2><div class="card"><p class="empty">No plugin has a panel for the '
@@ -182,7 +186,7 @@ def _cards(panels: Sequence[PanelInfo]) -> str:
     return '<h2>Overview</h2><div class="cards">' + "".join(map(_card, panels)) + "</div>"
 
 
-def _card(panel: PanelInfo) -> str:
+def _card(panel: PanelObject) -> str:
     title, path = escape(panel.title), escape(panel.path)
     height = min(max(panel.height_px, HEIGHT_PX_MIN), HEIGHT_PX_MAX)
     return (
@@ -194,7 +198,7 @@ def _card(panel: PanelInfo) -> str:
     )
 
 
-def _subject_forms(panels: Sequence[PanelInfo]) -> str:
+def _subject_forms(panels: Sequence[PanelObject]) -> str:
     """List panels of a node, service or key, each with a form for its name."""
     if not panels:
         return ""
@@ -209,7 +213,7 @@ def _subject_forms(panels: Sequence[PanelInfo]) -> str:
     return '<h2>For one node, service or key</h2><ul class="card ask">' + "".join(rows) + "</ul>"
 
 
-def _plugins(plugins: Iterable[Mapping[str, Any]], panels: Sequence[PanelInfo]) -> str:
+def _plugins(plugins: Iterable[Mapping[str, Any]], panels: Sequence[PanelObject]) -> str:
     rows = (
         f"<tr><td><strong>{escape(plugin['Name'])}</strong></td><td>{_state(plugin)}</td>"
         f"<td>{escape(plugin['Version']) or '–'}</td>"

@@ -8,7 +8,6 @@ pages exist only if the agent serves the UI.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypedDict
 from urllib.parse import quote
 
 from registry.agent.facade import AgentFacade
@@ -16,49 +15,23 @@ from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import RegistryError
 from registry.hooks import PanelRequest
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
-from registry.http.operations import Answer
+from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
 from registry.http.pipeline import HTML_TYPE
 from registry.http.ui import panel_page
-from registry.http.ui.panel_page import PanelInfo
+from registry.http.ui.panel_page import PanelObject
 from registry.plugins.guards import GuardedPanel
 
 routes = Routes()
 
 
-class PanelObject(TypedDict):
-    """A panel. `Page` is "overview", "node", "service" or "key".
-
-    For the last three, `Path` needs the name of the node, service or key as `?subject=`.
-    """
-
-    Plugin: str
-    Slug: str
-    Title: str
-    Page: str
-    Path: str
-    HeightPx: int
-
-
-@routes.get("/v1/internal/ui/panels", Answer(list[PanelObject]))
-async def panels(request: ApiRequest) -> ApiResponse:
+@routes.get("/v1/internal/ui/panels")
+async def panels(request: ApiRequest) -> list[PanelObject]:
     """List the panels that plugins add to the web UI.
 
     Empty if this agent does not serve the UI.
     """
     found = _panels(request.agent) if serves_ui(request.agent.config) else ()
-    listed: list[PanelObject] = [
-        {
-            "Plugin": shown.plugin,
-            "Slug": panel.slug,
-            "Title": shown.title,
-            "Page": shown.page,
-            "Path": shown.path,
-            "HeightPx": shown.height_px,
-        }
-        for shown, panel in found
-    ]
-    return json_response(listed)
+    return [shown for shown, _ in found]
 
 
 def pages_of(config: AgentConfig) -> Routes:
@@ -72,11 +45,11 @@ def _base(config: AgentConfig) -> str:
     return f"{ui_path(config)}panels/"
 
 
-def _panels(agent: AgentFacade) -> Iterator[tuple[PanelInfo, GuardedPanel]]:
+def _panels(agent: AgentFacade) -> Iterator[tuple[PanelObject, GuardedPanel]]:
     for panel in agent.plugins.ui_panels():
         plugin = panel.record.name
         path = f"{_base(agent.config)}{quote(plugin, safe='')}/{panel.slug}"
-        yield PanelInfo(plugin, panel.title, panel.page, path, panel.height_px), panel
+        yield PanelObject(plugin, panel.slug, panel.title, panel.page, path, panel.height_px), panel
 
 
 async def _page(request: ApiRequest) -> ApiResponse:
@@ -92,7 +65,7 @@ async def _page(request: ApiRequest) -> ApiResponse:
     raise HttpError(404, f"there is no panel {request.argument}")
 
 
-async def _render(request: ApiRequest, shown: PanelInfo, panel: GuardedPanel) -> ApiResponse:
+async def _render(request: ApiRequest, shown: PanelObject, panel: GuardedPanel) -> ApiResponse:
     query: dict[str, str] = {}
     for name, value in request.query.pairs():
         query.setdefault(name, value)
