@@ -260,11 +260,11 @@ class _Packet:
     def _remember(self, labels: NameLabels, place: int) -> None:
         """Record the offset of an uncompressed name, so that later names can point to it."""
         names = self._names
-        if names is None or place >= _POINTER_MAX:
+        if names is None:
             return
         for at, label in enumerate(labels[:-1]):
             end = labels[at:]
-            if end in names:
+            if end in names or place >= _POINTER_MAX:
                 return
             names[end] = place
             place += 1 + len(label)

@@ -348,3 +348,14 @@ def test_records_are_hashable() -> None:
     one, two = (address_record(OWNER, 0, text) for text in ("10.0.0.1", "10.0.0.1"))
     assert isinstance(one, Record)
     assert one == two
+
+
+def test_no_pointer_leads_beyond_the_first_16_kib() -> None:
+    """A target may begin below that limit while its later labels lie beyond it."""
+    target = (b"x" * 60, b"example", b"")
+    padding = Record(OWNER, 0, 65280, bytes(0x4000 - 90))
+    parent = address_record(target[1:], 0, "10.0.0.1")
+    assert parent is not None
+    answers = [AnswerRecord(padding), AnswerRecord(srv_record(OWNER, 0, 1, 80, target), (parent,))]
+    packet = encode_reply(request("SRV", over_tcp=True), Reply(answers), rules())
+    assert read(packet).additional[0].name.labels == target[1:]
