@@ -8,7 +8,7 @@ operations on the agent's loop and awaits the result.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Iterable
 from functools import wraps
 from typing import Any, TypeVar, cast
 
@@ -76,13 +76,16 @@ class PluginAgent:
 
 
 def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> ApiRequest:
-    read_body = request.read_body
+    async def read_body(limit: int | None) -> bytes:
+        return await run_on(request.body(limit), loop)
 
-    async def read_body_on_loop(limit: int | None) -> bytes:
-        return await run_on(read_body(limit), loop)
+    async def read_parts(limit: int) -> AsyncIterator[bytes]:
+        parts = request.body_parts(limit)
+        while (part := await run_on(anext(parts, None), loop)) is not None:
+            yield part
 
     agent = cast("AgentFacade", PluginAgent(request.agent, loop))
-    return replace(request, agent=agent, read_body=read_body_on_loop)
+    return replace(request, agent=agent, read_body=read_body, read_parts=read_parts)
 
 
 async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:

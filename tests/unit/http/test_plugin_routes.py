@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import AsyncIterator
 from typing import Any
 
 from registry.agent.facade import AgentFacade
@@ -34,6 +35,12 @@ async def read_own_body(limit: int | None) -> bytes:
     return b"body"
 
 
+async def read_own_parts(limit: int) -> AsyncIterator[bytes]:
+    for part in (b"bo", b"", b"dy"):
+        assert threading.current_thread() is threading.main_thread()
+        yield part
+
+
 async def ask(facade: AgentFacade, query: bytes = b"") -> ApiResponse:
     """Call the handler on another event loop and return its response."""
     elsewhere = asyncio.new_event_loop()
@@ -56,6 +63,7 @@ async def ask(facade: AgentFacade, query: bytes = b"") -> ApiResponse:
         query=parse_query(query),
         headers={},
         read_body=read_own_body,
+        read_parts=read_own_parts,
         client=("192.0.2.1", 1),
     )
     request = resolve(request, endpoint.operations["GET"], AnswerCache())
@@ -69,6 +77,7 @@ async def ask(facade: AgentFacade, query: bytes = b"") -> ApiResponse:
 
 async def write_then_read(request: ApiRequest) -> ApiResponse:
     body = await request.body()
+    assert b"".join([part async for part in request.body_parts(4)]) == body
     options = read_options(request)
     await request.agent.write(with_origin(request, KvSet(key=b"k", value=body)))
     result = await request.agent.read(KvGet(key=b"k"), options)
