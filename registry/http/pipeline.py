@@ -85,7 +85,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
 
     async def _next_part(self, read_bytes: int, limit: int) -> tuple[bytes, bool]:
         """Return a part, and whether more follow. Read nothing of a body declared too large."""
-        size = int(self.headers.get("content-length", 0))
+        size = int(self.headers.get("content-length") or 0)
         if size <= limit:
             message = await self.receive()
             if message["type"] == "http.disconnect":
