@@ -27,7 +27,7 @@ from registry.dns.resolver import Choose, Read, Recurse, Reply, Step, Steps, res
 from registry.dns.rules import Rules
 from registry.errors import ConfigError, NoPath, RegistryError
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
-from registry.server.members import host_port
+from registry.membership.addresses import format_address
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
@@ -196,6 +196,6 @@ def _log(request: DnsRequest, client: tuple[str, int], took_ns: int) -> None:
         RdataType.to_text(RdataType.make(request.question.rdtype)),
         RdataClass.to_text(RdataClass.make(request.rdclass)),
         format_duration(took_ns),
-        host_port(*client),
+        format_address(client),
         "tcp" if request.over_tcp else "udp",
     )

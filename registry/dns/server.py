@@ -16,7 +16,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
 from registry.dns.answering import Answerer
 from registry.dns.messages import QUESTION_BYTES_MAX
-from registry.server.members import host_port
+from registry.membership.addresses import format_address
 
 logger = logging.getLogger("registry.dns")
 
@@ -83,8 +83,9 @@ class DnsServer:
         self._datagrams.append(datagrams)
         asyncio.get_running_loop().add_reader(datagrams, self._read, datagrams)
         self.addresses.append((host, port))
+        name = format_address((host, port))
         for network in ("tcp", "udp"):
-            logger.info("Started DNS server: address=%s network=%s", host_port(host, port), network)
+            logger.info("Started DNS server: address=%s network=%s", name, network)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:

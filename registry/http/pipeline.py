@@ -38,7 +38,7 @@ from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
 from registry.http.shared_reads import SharedReads
 from registry.http.targets import resolve
-from registry.server.members import host_port
+from registry.membership.addresses import format_address
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
@@ -202,7 +202,7 @@ class RequestPipeline:
         try:
             query = parse_query(incoming.query)
         except ValueError as problem:
-            client = host_port(*incoming.client)
+            client = format_address(incoming.client)
             logger.error("Failed to decode query: from=%s error=%s", client, problem)
             return ApiResponse(500, headers=[("Vary", "Accept-Encoding")])
         request = ApiRequest(
@@ -309,7 +309,7 @@ def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
         url = url.replace(request.argument.partition("/")[0], "<hidden>")
     if len(url) > _SHOWN_URL_MAX:
         url = f"{url[:_SHOWN_URL_MAX]}…({len(url)} characters)"
-    return f"method={request.method} url={url} from={host_port(*incoming.client)}"
+    return f"method={request.method} url={url} from={format_address(incoming.client)}"
 
 
 def _quoted(text: str) -> str:

@@ -27,7 +27,7 @@ from registry.errors import ConfigError
 from registry.http.app import build_routes
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines
-from registry.server.members import host_port
+from registry.membership.addresses import format_address
 
 logger = logging.getLogger("registry.http")
 
@@ -155,7 +155,7 @@ class HttpServer:
             self.addresses.append(name)
         else:
             self.addresses.append((name[0], name[1]))
-            name = host_port(*name[:2])
+            name = format_address(name[:2])
         logger.info("Started HTTP server: address=%s tls=%s", name, str(listener.tls).lower())
 
     async def run(self) -> None:
