@@ -136,10 +136,15 @@ def agent_service_view(service: LocalService) -> AgentServiceView:
         for name, each in sorted(given.tagged_addresses.items())
     }
     native = bool(given.connect and given.connect.get("Native"))
-    return AgentServiceView.of(
-        given,
+    return AgentServiceView(
         kind=given.kind or UNSET,
+        id=given.id,
         service=given.name,
+        tags=given.tags,
+        meta=given.meta,
+        port=given.port,
+        address=given.address,
+        enable_tag_override=given.enable_tag_override,
         ports=ports_view(given.ports),
         tagged_addresses=addresses or UNSET,
         weights=WeightsView(weights.passing, weights.warning) if weights else WeightsView(1, 1),
@@ -252,9 +257,15 @@ def worst(statuses: Iterable[str]) -> str:
 
 
 def agent_check_view(check: LocalCheck, node: str) -> CheckView:
-    return CheckView.of(
-        check,
+    return CheckView(
         node=node,
+        check_id=check.check_id,
+        name=check.name,
+        status=check.status,
+        output=check.output,
+        service_id=check.service_id,
+        service_name=check.service_name,
+        service_tags=check.service_tags,
         notes=check.definition.notes,
         type=check.type_name,
         definition={},
@@ -265,7 +276,7 @@ def agent_check_view(check: LocalCheck, node: str) -> CheckView:
 
 def _health_check(check: LocalCheck, node: str) -> CheckView:
     shown, tags = agent_check_view(check, node), check.service_tags or None
-    return CheckView.of(shown, service_tags=tags, type="", definition=NO_DEFINITION)
+    return msgspec.structs.replace(shown, service_tags=tags, type="", definition=NO_DEFINITION)
 
 
 def _wants_text(request: ApiRequest) -> bool:
