@@ -11,7 +11,8 @@ RANDOM_RUNS ?= 20
 
 # What each dependency is there for, in files that take seconds: HTTP, storage, formats, checks.
 LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/test_persistence.py \
-	config/test_reload_plan.py cli/test_container.py http/test_agent_local.py http/test_connections.py \
+	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
+	http/test_connections.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
 	plugins/test_collection.py state/test_regexp.py storage/test_rocks.py)
 

@@ -152,11 +152,17 @@ SHOWN_BY = {
     "unit/http/test_connections.py::test_a_client_over_its_connection_limit_gets_429": (
         "limits.http_max_conns_per_client"
     ),
-    "unit/http/test_endpoints.py::test_cached_reads_can_be_disabled": "http_config.use_cache",
-    "unit/http/test_endpoints.py::test_profiles": "enable_debug",
-    "unit/http/test_endpoints.py::test_prometheus_text": "telemetry.prometheus_retention_time",
-    "unit/http/test_endpoints.py::test_self_shows_the_network_coordinate": "disable_coordinates",
-    "unit/http/test_kv.py::test_a_value_over_the_limit_is_rejected_before_it_is_read": (
+    "unit/http/endpoints/test_endpoints.py::test_cached_reads_can_be_disabled": (
+        "http_config.use_cache"
+    ),
+    "unit/http/endpoints/test_endpoints.py::test_profiles": "enable_debug",
+    "unit/http/endpoints/test_endpoints.py::test_prometheus_text": (
+        "telemetry.prometheus_retention_time"
+    ),
+    "unit/http/endpoints/test_endpoints.py::test_self_shows_the_network_coordinate": (
+        "disable_coordinates"
+    ),
+    "unit/http/endpoints/test_kv.py::test_a_value_over_the_limit_is_rejected_before_it_is_read": (
         "limits.kv_max_value_size"
     ),
     "unit/http/test_panels.py::test_panels_are_under_the_path_of_the_ui": "ui_content_path ui_dir",
@@ -173,14 +179,14 @@ SHOWN_BY = {
     "unit/http/test_rules.py::test_writers_may_be_restricted_to_networks": (
         "http_config.allow_write_http_from"
     ),
-    "unit/http/test_session.py::test_the_minimum_ttl_is_configurable": "session_ttl_min",
+    "unit/http/endpoints/test_session.py::test_the_minimum_ttl_is_configurable": "session_ttl_min",
     "unit/http/test_tls.py::test_a_silent_client_is_disconnected": (
         "limits.https_handshake_timeout"
     ),
     "unit/http/test_tls.py::test_tls_settings": (
         "tls_cipher_suites tls_min_version tls_prefer_server_cipher_suites verify_incoming_https"
     ),
-    "unit/http/test_txn.py::test_too_large_transactions": "limits.txn_max_req_len",
+    "unit/http/endpoints/test_txn.py::test_too_large_transactions": "limits.txn_max_req_len",
     "unit/http/test_allowed_hosts.py::test_a_write_needs_a_host_that_cannot_be_rebound": (
         "http_config.allowed_hosts"
     ),
