@@ -194,16 +194,16 @@ sessions.on_session_end(_delete_queries_of_session)
 HIDDEN_TOKEN = "<hidden>"
 
 
-def query_error(query: PreparedQuery) -> str:
-    """The error in a definition, or ""."""
+def query_error(query: PreparedQuery) -> str | None:
+    """The error in a definition, or None."""
     if error := _service_error(query) or _dns_error(query.dns_ttl):
         return f"Invalid prepared query: {error}"
     if error := _template_error(query):
         return f"failed compiling template: {error}"
-    return ""
+    return None
 
 
-def _service_error(query: PreparedQuery) -> str:
+def _service_error(query: PreparedQuery) -> str | None:
     if not query.name and not query.template.type and not query.session:
         return "Must be bound to a session"
     if query.token == HIDDEN_TOKEN:
@@ -219,20 +219,20 @@ def _service_error(query: PreparedQuery) -> str:
     return metadata_error(query.service.node_meta or {}, allow_reserved=True)
 
 
-def _dns_error(ttl: str) -> str:
+def _dns_error(ttl: str) -> str | None:
     if not ttl:
-        return ""
+        return None
     try:
         ttl_ns = parse_duration(ttl)
     except ValueError as problem:
         return f"Bad DNS TTL '{ttl}': {problem}"
-    return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else ""
+    return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else None
 
 
-def _template_error(query: PreparedQuery) -> str:
+def _template_error(query: PreparedQuery) -> str | None:
     template = query.template
     if not template.type:
-        return ""
+        return None
     if template.type != PREFIX_TEMPLATE:
         return f"Bad Template.Type '{template.type}'"
     try:
@@ -244,7 +244,7 @@ def _template_error(query: PreparedQuery) -> str:
         render_template(query, query.name)
     except ValueError as problem:
         return str(problem)
-    return ""
+    return None
 
 
 # Templates

@@ -142,8 +142,8 @@ WEIGHT_MAX = 65535
 PORT_MAX = 65535
 
 
-def ports_error(ports: Sequence[ServicePort], port: int) -> str:
-    """The error if a service has these ports and this single `port` (0 = not set), or ""."""
+def ports_error(ports: Sequence[ServicePort], port: int) -> str | None:
+    """The error if a service has these ports and this single `port` (0 = not set), or None."""
     names = set()
     for each in ports:
         if not each.name.strip():
@@ -160,32 +160,32 @@ def ports_error(ports: Sequence[ServicePort], port: int) -> str:
         return "one of the Ports must be marked as Default"
     if port not in (0, usual_port(ports, port)):
         return "Port and the default one of Ports must be the same"
-    return ""
+    return None
 
 
-def weights_error(weights: Weights | None) -> str:
+def weights_error(weights: Weights | None) -> str | None:
     if weights is None:
-        return ""
+        return None
     if weights.passing < 1:
         return "Passing must be greater than 0"
     if weights.warning < 0:
         return "Warning must be greater or equal than 0"
     if max(weights.passing, weights.warning) > WEIGHT_MAX:
         return f"DNS Weight must be between 0 and {WEIGHT_MAX}"
-    return ""
+    return None
 
 
-def metadata_error(pairs: Mapping[str, str], *, allow_reserved: bool = False) -> str:
-    """Return why `pairs` are invalid as metadata of a service or node, or ""."""
+def metadata_error(pairs: Mapping[str, str], *, allow_reserved: bool = False) -> str | None:
+    """Return why `pairs` are invalid as metadata of a service or node, or None."""
     if len(pairs) > META_PAIRS_MAX:
         return f"Node metadata cannot contain more than {META_PAIRS_MAX} key/value pairs"
     for key, value in pairs.items():
         if reason := _metadata_pair_error(key, value, allow_reserved):
             return f"Couldn't load metadata pair ('{key}', '{value}'): {reason}"
-    return ""
+    return None
 
 
-def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str:
+def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str | None:
     if not key:
         return "Key cannot be blank"
     if _META_KEY.fullmatch(key) is None:
@@ -196,4 +196,4 @@ def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str:
         return f"Key prefix '{META_RESERVED_PREFIX}' is reserved for internal use"
     if len(value.encode(errors="replace")) > META_VALUE_LENGTH_MAX:
         return f"Value is too long (limit: {META_VALUE_LENGTH_MAX} characters)"
-    return ""
+    return None

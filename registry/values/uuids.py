@@ -14,8 +14,8 @@ _HYPHENS_AT: Final = (8, 13, 18, 23)
 _HEX_DIGITS: Final = frozenset(b"0123456789abcdefABCDEF")
 
 
-def strict_uuid_error(text: str) -> str:
-    """The error if the text is not a UUID with its dashes in the usual places, or ""."""
+def strict_uuid_error(text: str) -> str | None:
+    """The error if the text is not a UUID with its dashes in the usual places, or None."""
     spelt = _bytes(text)
     if len(spelt) != _CHARACTERS:
         return "uuid string is wrong length"
@@ -24,8 +24,8 @@ def strict_uuid_error(text: str) -> str:
     return _hex_error(bytes(byte for at, byte in enumerate(spelt) if at not in _HYPHENS_AT))
 
 
-def loose_uuid_error(text: str) -> str:
-    """The error if the text cannot be looked up as a UUID, or ""."""
+def loose_uuid_error(text: str) -> str | None:
+    """The error if the text cannot be looked up as a UUID, or None."""
     spelt = _bytes(text)
     if len(spelt) != _CHARACTERS:
         return "UUID must be 36 characters"
@@ -36,16 +36,16 @@ def loose_uuid_error(text: str) -> str:
     if len(digits) % 2:
         return "UUID (without hyphens) must be even length"
     error = _hex_error(digits)
-    return f"Invalid UUID: {error}" if error else ""
+    return f"Invalid UUID: {error}" if error else None
 
 
 def _bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _hex_error(digits: bytes) -> str:
+def _hex_error(digits: bytes) -> str | None:
     for byte in digits:
         if byte not in _HEX_DIGITS:
             shown = f" '{chr(byte)}'" if chr(byte).isprintable() else ""
             return f"encoding/hex: invalid byte: U+{byte:04X}{shown}"
-    return ""
+    return None

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from types import ModuleType
 from typing import ClassVar, Final
 
@@ -227,10 +228,8 @@ class Restores:
         rows = RowReader(families) if families else None
 
         def prepare(pace: Pace) -> int:
-            try:
+            with closing(snapshot):
                 self._prepare(snapshot, progress, rows, pace)
-            finally:
-                snapshot.close()
             return rows.highest_index if rows is not None else 0
 
         return prepare

@@ -245,11 +245,13 @@ def _selected(
 ) -> tuple[int, list[Check]]:
     """The index, and the checks whose node has every pair of `node_meta`, sorted by `near`."""
 
-    @cache
     def fits(name: str) -> bool:
         node = get_node(reader, name)
         return node is not None and has_meta(node.meta, query.node_meta)
 
-    checks = [check for check in found if not query.node_meta or fits(check.node)]
+    if query.node_meta:
+        node_fits = cache(fits)
+        found = (check for check in found if node_fits(check.node))
+    checks = list(found)
     coordinates.sort_by_distance(reader, query.near, checks, lambda check: check.node)
     return max_index(reader, "checks", *(("nodes",) if query.node_meta else ())), checks

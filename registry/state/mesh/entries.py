@@ -187,8 +187,10 @@ _OTHER_GATEWAY = {
 }
 
 
-def _consistency_error(reader: Reader, kind: str, name: str, settings: EntryFields | None) -> str:
-    """The first contradiction between the entries if this one had these settings, or "".
+def _consistency_error(
+    reader: Reader, kind: str, name: str, settings: EntryFields | None
+) -> str | None:
+    """The first contradiction between the entries if this one had these settings, or None.
 
     `settings` None means that the entry is deleted.
     """
@@ -212,7 +214,7 @@ def _consistency_error(reader: Reader, kind: str, name: str, settings: EntryFiel
             validate_chain(lookup, service)
     except ChainError as problem:
         return str(problem)
-    return ""
+    return None
 
 
 def _affected_services(reader: Reader, kind: str, name: str) -> list[str]:

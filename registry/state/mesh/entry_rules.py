@@ -16,16 +16,16 @@ _LISTENER_PROTOCOLS: Final = ("tcp", "http", "http2", "grpc")
 _DOMAIN_BYTES_MAX, _LABEL_BYTES_MAX = 255, 63
 
 
-def config_entry_error(kind: str, name: str, settings: EntryFields) -> str:
-    """The first error in an entry, or "". Other entries are not considered.
+def config_entry_error(kind: str, name: str, settings: EntryFields) -> str | None:
+    """The first error in an entry, or None. Other entries are not considered.
 
     `settings` must have the form in which the API shows them, so all values have the right type.
     """
     if kind not in _RULES:
-        return ""
+        return None
     if not name and kind.startswith("service-"):
         return "Name is required"
-    return next(_RULES[kind](name, settings), "")
+    return next(_RULES[kind](name, settings), None)
 
 
 # Routers
@@ -120,7 +120,7 @@ def _resolver(name: str, settings: EntryFields) -> Iterator[str]:
         yield f"Bad ConnectTimeout '{timeout}', must be >= 0"
 
 
-def _subset_error(subset: str) -> str:
+def _subset_error(subset: str) -> str | None:
     if len(subset) > _SUBSET_CHARACTERS_MAX:
         return f"must be non-empty and {_SUBSET_CHARACTERS_MAX} characters or fewer"
     if not _SUBSET.fullmatch(subset):
@@ -129,7 +129,7 @@ def _subset_error(subset: str) -> str:
             "alphanumeric characters, and contain lower case alphanumeric characters or '-' in "
             "between"
         )
-    return ""
+    return None
 
 
 def _redirect(name: str, redirect: EntryFields, subsets: EntryFields) -> Iterator[str]:

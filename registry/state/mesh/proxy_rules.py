@@ -30,8 +30,10 @@ _OF_ONE_SERVICE: Final = (
 )
 
 
-def mesh_error(kind: str, port: int, proxy: EntryFields | None, connect: EntryFields | None) -> str:
-    """All errors of a proxy or gateway as one text, formatted as in the API, or "".
+def mesh_error(
+    kind: str, port: int, proxy: EntryFields | None, connect: EntryFields | None
+) -> str | None:
+    """All errors of a proxy or gateway as one text, formatted as in the API, or None.
 
     Other kinds of services have no rules here.
     """
@@ -40,7 +42,7 @@ def mesh_error(kind: str, port: int, proxy: EntryFields | None, connect: EntryFi
         errors += _proxy_errors(port, proxy or {}, connect or {})
     elif kind in GATEWAY_KINDS:
         errors += _gateway_errors(kind, port, proxy or {}, connect or {})
-    return listed(errors) if errors else ""
+    return listed(errors) if errors else None
 
 
 def _proxy_errors(port: int, proxy: EntryFields, connect: EntryFields) -> Iterable[str]:
@@ -82,7 +84,7 @@ def _upstream_errors(upstreams: Iterable[EntryFields]) -> Iterable[str]:
         addresses.add(address)
 
 
-def _upstream_error(upstream: EntryFields) -> str:
+def _upstream_error(upstream: EntryFields) -> str | None:
     kind = upstream.get("DestinationType", "")
     if kind not in _UPSTREAM_KINDS:
         return f"unknown upstream destination type: {quote(kind)}"
@@ -90,7 +92,7 @@ def _upstream_error(upstream: EntryFields) -> str:
         return "upstream destination name cannot be empty"
     if not upstream.get("LocalBindPort"):
         return "upstream local bind port cannot be zero"
-    return ""
+    return None
 
 
 def _exposed_path_errors(paths: Iterable[EntryFields]) -> Iterable[str]:

@@ -197,11 +197,11 @@ def test_kinds_and_times(settings: dict[str, Any], reason: str) -> None:
     ],
 )
 def test_metadata(pairs: dict[str, str], reason: str) -> None:
-    assert metadata_error(pairs) == reason
+    assert metadata_error(pairs) == (reason or None)
 
 
 def test_reserved_metadata_may_be_allowed() -> None:
-    assert metadata_error({"consul-network-segment": ""}, allow_reserved=True) == ""
+    assert metadata_error({"consul-network-segment": ""}, allow_reserved=True) is None
 
 
 @pytest.mark.parametrize(

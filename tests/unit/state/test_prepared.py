@@ -186,7 +186,7 @@ def test_a_query_is_deleted_with_its_session(replica: Replica) -> None:
     ],
 )
 def test_errors_in_definitions(query: PreparedQuery, error: str) -> None:
-    assert query_error(query) == error
+    assert query_error(query) == (error or None)
 
 
 # Templates

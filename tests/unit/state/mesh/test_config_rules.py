@@ -53,13 +53,13 @@ def route(match: dict[str, Any] | None = None, **destination: Any) -> dict[str, 
     ],
 )
 def test_errors_in_routes(match: dict[str, Any], error: str) -> None:
-    assert config_entry_error("service-router", "web", route(match)) == error
+    assert config_entry_error("service-router", "web", route(match)) == (error or None)
 
 
 def test_prefix_rewrite_requires_a_path() -> None:
     assert (
         config_entry_error("service-router", "web", route({"PathPrefix": "/"}, PrefixRewrite="/x"))
-        == ""
+        is None
     )
     for match in (None, {}, {"PathRegex": "/"}):
         assert config_entry_error("service-router", "web", route(match, PrefixRewrite="/x")) == (
@@ -88,7 +88,7 @@ def test_prefix_rewrite_requires_a_path() -> None:
     ],
 )
 def test_errors_in_splits(splits: Any, error: str) -> None:
-    assert config_entry_error("service-splitter", "web", {"Splits": splits}) == error
+    assert config_entry_error("service-splitter", "web", {"Splits": splits}) == (error or None)
 
 
 LABEL = (
@@ -155,7 +155,7 @@ LABEL = (
     ],
 )
 def test_errors_in_resolvers(settings: dict[str, Any], error: str) -> None:
-    assert config_entry_error("service-resolver", "web", settings) == error
+    assert config_entry_error("service-resolver", "web", settings) == (error or None)
 
 
 def service(name: str, *hosts: str) -> dict[str, Any]:
@@ -238,7 +238,7 @@ def listener(*services: dict[str, Any], protocol: str = "http") -> dict[str, Any
     ],
 )
 def test_errors_in_ingress_gateways(listeners: list[dict[str, Any]], error: str) -> None:
-    assert config_entry_error("ingress-gateway", "web", {"Listeners": listeners}) == error
+    assert config_entry_error("ingress-gateway", "web", {"Listeners": listeners}) == (error or None)
 
 
 def test_tls_requires_host_names() -> None:
@@ -247,7 +247,8 @@ def test_tls_requires_host_names() -> None:
         "Host '*' is not allowed when"
     )
     assert (
-        config_entry_error("ingress-gateway", "web", {**settings, "TLS": {"Enabled": False}}) == ""
+        config_entry_error("ingress-gateway", "web", {**settings, "TLS": {"Enabled": False}})
+        is None
     )
 
 
@@ -269,4 +270,6 @@ def test_tls_requires_host_names() -> None:
     ],
 )
 def test_errors_in_terminating_gateways(services: list[dict[str, Any]], error: str) -> None:
-    assert config_entry_error("terminating-gateway", "web", {"Services": services}) == error
+    assert config_entry_error("terminating-gateway", "web", {"Services": services}) == (
+        error or None
+    )

@@ -23,7 +23,7 @@ ILL_FORMATTED = "uuid is improperly formatted"
     ],
 )
 def test_errors_in_node_ids(text: str, error: str) -> None:
-    assert strict_uuid_error(text) == error
+    assert strict_uuid_error(text) == (error or None)
 
 
 @pytest.mark.parametrize(
@@ -40,4 +40,4 @@ def test_errors_in_node_ids(text: str, error: str) -> None:
     ],
 )
 def test_errors_in_session_ids(text: str, error: str) -> None:
-    assert loose_uuid_error(text) == error
+    assert loose_uuid_error(text) == (error or None)

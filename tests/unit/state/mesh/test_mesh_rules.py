@@ -71,7 +71,7 @@ def listed(*errors: str) -> str:
 def test_errors_in_proxies_and_gateways(settings: dict[str, Any], errors: list[str]) -> None:
     given: dict[str, Any] = {"kind": "connect-proxy", "port": 1, "proxy": PROXY, "connect": None}
     given |= settings
-    assert mesh_error(**given) == (listed(*errors) if errors else "")
+    assert mesh_error(**given) == (listed(*errors) if errors else None)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_errors_in_proxies_and_gateways(settings: dict[str, Any], errors: list[s
 )
 def test_errors_in_upstreams(upstreams: list[dict[str, Any]], errors: list[str]) -> None:
     proxy = {**PROXY, "Upstreams": upstreams}
-    assert mesh_error("connect-proxy", 1, proxy, None) == (listed(*errors) if errors else "")
+    assert mesh_error("connect-proxy", 1, proxy, None) == (listed(*errors) if errors else None)
 
 
 @pytest.mark.parametrize(
@@ -135,4 +135,4 @@ def test_errors_in_upstreams(upstreams: list[dict[str, Any]], errors: list[str])
 )
 def test_errors_in_exposed_paths(paths: list[dict[str, Any]], errors: list[str]) -> None:
     proxy = {**PROXY, "Expose": {"Paths": paths}}
-    assert mesh_error("connect-proxy", 1, proxy, None) == (listed(*errors) if errors else "")
+    assert mesh_error("connect-proxy", 1, proxy, None) == (listed(*errors) if errors else None)
