@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cache
-from typing import Annotated, Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import msgspec
@@ -114,7 +114,7 @@ def unpack_prefix(data: bytes) -> tuple[Any, int]:
     return values.next(), values.position
 
 
-class WireType(NamedTuple):
+class WireType(msgspec.Struct, frozen=True):
     """How one field is received and sent."""
 
     #: Validates and converts a received value, which is None if missing. Gets the key first.
@@ -139,26 +139,31 @@ class MapCodec(Generic[_T]):
                 key = name.encode()
                 self._fields.append((each.name, name, key, wire))
                 self._order += [key, wire.port_key] if wire.port_key else [key]
+        self._sorted: dict[bytes, Any] = dict.fromkeys(sorted(self._order))
 
     def read(self, value: Any) -> _T:
         get = read_map(value, self._order).get
         values = [
-            read(name, get(key), get(port_key)) if port_key else read(name, get(key))
-            for _, name, key, (read, _, port_key, _) in self._fields
+            wire.read(name, get(key), get(wire.port_key))
+            if wire.port_key
+            else wire.read(name, get(key))
+            for _, name, key, wire in self._fields
         ]
         return self._kind(*values)
 
     def write(self, struct: _T) -> dict[bytes, Any]:
         """Return the map with its keys in byte order, as the real agents send it."""
-        entries = {}
-        for attribute, _, key, (_, write, port_key, omits_empty) in self._fields:
+        entries = self._sorted.copy()
+        for attribute, _, key, wire in self._fields:
             value = getattr(struct, attribute)
-            if omits_empty and not value:
+            if wire.omits_empty and not value:
+                del entries[key]
+                entries.pop(wire.port_key, None)
                 continue
-            if port_key:
-                value, entries[port_key] = value
-            entries[key] = write(value) if write else value
-        return dict(sorted(entries.items()))
+            if wire.port_key:
+                value, entries[wire.port_key] = value
+            entries[key] = wire.write(value) if wire.write else value
+        return entries
 
 
 _codec_of: Callable[[Any], MapCodec[Any]] = cache(MapCodec)
