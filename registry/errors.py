@@ -7,6 +7,7 @@ libraries are translated where they enter. `registry.http.errors` maps errors to
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 
 class RegistryError(Exception):
@@ -21,8 +22,59 @@ class NotFound(Rejected):
     """The named thing does not exist."""
 
 
+class Need(NamedTuple):
+    """One right that a request needs. `name` is "" for a resource without names."""
+
+    resource: str
+    name: str
+    access: str
+
+
+class Decision(NamedTuple):
+    """Whether a token has a right, and why."""
+
+    need: Need
+    allowed: bool
+    accessor: str
+    rule: str  # the text of the rule that decided; "" if no rule matched
+    policy: str  # the name of the policy that has this rule
+
+
 class PermissionDenied(Rejected):
-    """The caller may not do this."""
+    """The caller may not do this. The fields are plain texts, because only those pass RPC."""
+
+    resource = name = access = accessor = rule = policy = ""
+
+    def __init__(self, text: str = "Permission denied", decision: Decision | None = None) -> None:
+        if decision is not None:
+            self.resource, self.name, self.access = decision.need
+            self.accessor, self.rule, self.policy = decision[2:]
+        super().__init__(text)
+
+    @property
+    def decision(self) -> Decision | None:
+        """The decision behind the error, or None if it is not about one right."""
+        need = Need(self.resource, self.name, self.access)
+        return Decision(need, False, self.accessor, self.rule, self.policy) if self.access else None
+
+
+class TokenNotFound(PermissionDenied):
+    """The token is unknown, deleted or expired."""
+
+    def __init__(self) -> None:
+        super().__init__("ACL not found")
+
+
+class InvalidRules(Rejected):
+    """A text of ACL rules cannot be used."""
+
+
+class HclError(Rejected):
+    """A text is not valid HCL."""
+
+    def __init__(self, reason: str, line: int, column: int) -> None:
+        self.reason, self.line, self.column = reason, line, column
+        super().__init__(f"line {line}, column {column}: {reason}")
 
 
 class SessionInvalid(Rejected):

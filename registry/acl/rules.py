@@ -1,0 +1,124 @@
+"""Parses the rule texts of policies, in HCL or JSON. The error texts are part of the API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+from registry.errors import HclError, InvalidRules
+from registry.values.hcl import HclReader
+from registry.values.quote import quote
+
+#: Resources whose rules have a name or a prefix, and resources with one level.
+NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
+UNNAMED: Final = ("acl", "keyring", "operator")
+
+#: Resource -> a further attribute of its rules, and the resource that this attribute controls.
+ATTRIBUTES: Final = {"service": ("intentions", "intention"), "key": ("secrets", "secret")}
+
+#: The longest text, in characters: about 3,000 rules. It bounds the time for one policy.
+RULES_LENGTH_MAX: Final = 128 * 1024
+
+_USUAL_LEVELS: Final = ("read", "write", "deny")
+_LEVELS: Final = {"key": ("read", "list", "write", "deny"), "secret": ("read", "deny")}
+
+
+class AclRule(NamedTuple):
+    """One rule. Each of the `ATTRIBUTES` makes a rule of its own."""
+
+    resource: str
+    name: str
+    prefix: bool
+    access: str  # "read", "list", "write" or "deny"
+    policy: str = ""  # the name of the policy that has the rule
+
+    @property
+    def text(self) -> str:
+        """The rule in HCL, on one line."""
+        if self.resource in UNNAMED:
+            return f'{self.resource} = "{self.access}"'
+        word, attribute = self.resource, "policy"
+        for owner, (name, resource) in ATTRIBUTES.items():
+            if resource == self.resource:
+                word, attribute = owner, name
+        word += "_prefix" if self.prefix else ""
+        return f'{word} {quote(self.name)} {{ {attribute} = "{self.access}" }}'
+
+
+@lru_cache(maxsize=256)  # many tokens share a policy
+def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[AclRule, ...]:
+    """Return the rules of the policy named `policy`. Raises `InvalidRules`.
+
+    Unknown words give no rights and are ignored. In a `legacy` text each name is a prefix.
+    """
+    if len(text) > RULES_LENGTH_MAX:
+        raise _unreadable(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
+    try:
+        document = HclReader(text, joins_lists=True).read()
+    except HclError as error:
+        raise _unreadable(str(error)) from None
+    rules = []
+    for spelling, value in document.items():
+        word = spelling.lower()
+        resource = word.removesuffix("_prefix")
+        if word in UNNAMED and value != "":
+            rules.append(AclRule(word, "", False, _level(value, word, word), policy))
+        elif resource in NAMED:
+            prefix = legacy or word != resource
+            for name, body in named_blocks(word, value):
+                for controlled, level in _levels(word, name, body):
+                    rules.append(AclRule(controlled, name, prefix, level, policy))
+    return tuple(rules)
+
+
+def rules_error(text: str) -> str | None:
+    """The reason why the text cannot be the rules of a policy, or None."""
+    try:
+        parse_rules(text)
+    except InvalidRules as error:
+        return str(error)
+    return None
+
+
+def named_blocks(word: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield name and body of each block `word "name" { … }`. Without a label, the name is ""."""
+    for block in _blocks(word, value):
+        if any(isinstance(member, str) for member in block.values()):
+            yield "", block
+            continue
+        for name, bodies in block.items():
+            for body in _blocks(word, bodies):
+                yield name, body
+
+
+def _blocks(word: str, value: Any) -> list[dict[str, Any]]:
+    blocks = value if isinstance(value, list) else [value]
+    if not all(isinstance(block, dict) for block in blocks):
+        raise _unreadable(f'expected a block such as {word} "name" {{ policy = "read" }}')
+    return blocks
+
+
+def _levels(word: str, name: str, body: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield each resource that a block controls, with its level."""
+    resource = word.removesuffix("_prefix")
+    attributes = {key.lower(): value for key, value in body.items()}
+    yield resource, _level(attributes.get("policy", ""), resource, word, name)
+    if resource in ATTRIBUTES:
+        attribute, controlled = ATTRIBUTES[resource]
+        if attributes.get(attribute, "") != "":
+            yield controlled, _level(attributes[attribute], controlled, f"{word} {attribute}", name)
+
+
+def _level(value: Any, resource: str, word: str, name: str | None = None) -> str:
+    if not isinstance(value, str):
+        raise _unreadable(f'the level of {word} must be a text such as "read"')
+    levels = _LEVELS.get(resource, _USUAL_LEVELS)
+    if value.lower() not in levels:
+        remedy = "" if name is None else f" for {quote(name)}: use one of {', '.join(levels)}"
+        raise InvalidRules(f"Invalid {word} policy: {quote(value)}{remedy}")
+    return value.lower()
+
+
+def _unreadable(reason: str) -> InvalidRules:
+    return InvalidRules(f"Failed to parse ACL rules: {reason}")

@@ -1,0 +1,86 @@
+"""The objects of access control: tokens, policies and roles."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.values.bounds import TimeMs, Unsigned
+
+MANAGEMENT_POLICY_ID: Final = "00000000-0000-0000-0000-000000000001"
+MANAGEMENT_POLICY_NAME: Final = "global-management"
+ANONYMOUS_ACCESSOR: Final = "00000000-0000-0000-0000-000000000002"
+ANONYMOUS_SECRET: Final = "anonymous"
+
+
+class AclLink(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A reference to a policy or a role. A request gives the id or the name; the id is stored."""
+
+    id: str = ""
+    name: str = ""
+
+
+class ServiceIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The rights to register one service and its proxy, and to discover all services."""
+
+    service_name: str = ""
+    datacenters: tuple[str, ...] = ()  # empty = all
+
+
+class NodeIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The rights that the agent of one node needs."""
+
+    node_name: str = ""
+    datacenter: str = ""
+
+
+class Policy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A named text of rules."""
+
+    id: str = ""
+    name: str = ""
+    description: str = ""
+    rules: str = ""
+    datacenters: tuple[str, ...] = ()  # where the rules count; empty = everywhere
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
+
+
+class AclRole(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A named set of policies and identities."""
+
+    id: str = ""
+    name: str = ""
+    description: str = ""
+    policies: tuple[AclLink, ...] = ()
+    service_identities: tuple[ServiceIdentity, ...] = ()
+    node_identities: tuple[NodeIdentity, ...] = ()
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
+
+
+class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A secret and the rights that it gives. The accessor names the token and is not secret."""
+
+    accessor_id: str = ""
+    secret_id: str = ""
+    description: str = ""
+    policies: tuple[AclLink, ...] = ()
+    roles: tuple[AclLink, ...] = ()
+    service_identities: tuple[ServiceIdentity, ...] = ()
+    node_identities: tuple[NodeIdentity, ...] = ()
+    local: bool = False  # valid only in the datacenter that stores it
+    auth_method: str = ""  # the method whose login made the token
+    expires_ms: TimeMs = 0  # 0 = never
+    created_ms: TimeMs = 0
+    legacy_type: str = ""  # "client" or "management" for a token of the old endpoints
+    rules: str = ""  # of a legacy token, in the old syntax
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
+
+    def __repr__(self) -> str:
+        return f"Token(accessor_id={self.accessor_id!r})"  # keeps the secret out of logs
+
+    def is_expired(self, now_ms: int) -> bool:
+        return 0 < self.expires_ms <= now_ms
