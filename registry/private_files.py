@@ -14,12 +14,12 @@ def make_private_directory(path: Path) -> None:
     """Create the directory with its parents. If it exists, remove the access rights of other users.
 
     This protects the files in it, whatever their own permissions are. A directory that belongs to
-    another user stays unchanged, as on some mounted volumes. Raises `OSError` if it cannot be
-    created.
+    another user stays unchanged, as on some mounted volumes. So does one that all users share,
+    such as /tmp. Raises `OSError` if it cannot be created.
     """
     path.mkdir(parents=True, exist_ok=True, mode=0o700)
     rights = path.stat().st_mode
-    if rights & _OTHERS:
+    if rights & _OTHERS and not rights & stat.S_ISVTX:
         with contextlib.suppress(PermissionError):
             path.chmod(rights & ~_OTHERS & 0o7777)
 
@@ -31,3 +31,22 @@ def open_private(path: str, flags: int) -> int:
         with contextlib.suppress(PermissionError):
             os.fchmod(descriptor, 0o600)
     return descriptor
+
+
+def replace_private_file(path: Path, content: bytes) -> None:
+    """Replace the file atomically: after a crash it has the old or the new content."""
+    beside = path.with_suffix(".tmp")
+    with open(beside, "wb", opener=open_private) as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    beside.replace(path)
+
+
+def sync_directory(directory: Path) -> None:
+    """Sync the directory, which makes renames and removals in it durable."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

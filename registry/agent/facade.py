@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from registry.agent.access.tokens import AgentTokens
 from registry.agent.gossip.events import AgentEvent, EventsElsewhere, LocalEvents
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.metrics import Metrics
@@ -149,6 +150,9 @@ class AgentFacade:
     log_tap: LogTap = field(default_factory=LogTap)
     #: Changes in the files that need a restart: names of keys, and `plugin NAME`.
     pending_restart: tuple[str, ...] = ()
+    tokens: AgentTokens = field(default_factory=AgentTokens)
+    #: The token with which this facade acts; "" is anonymous.
+    token: str = ""
     #: The methods of the backend that nearly every request uses.
     read: Callable[[Query, ReadOptions], Awaitable[ReadResult]] = field(init=False)
     write: Callable[[Command], Awaitable[Any]] = field(init=False)

@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TextIO
 
+from registry.agent.access.tokens import AgentTokens
 from registry.agent.facade import AgentFacade, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
@@ -43,6 +44,7 @@ from registry.agent.watches.runner import Render, Watches
 from registry.errors import RegistryError, StorageError
 from registry.hooks import MetricsSink
 from registry.plugins.lifecycle import Lifecycle
+from registry.private_files import make_private_directory
 from registry.raft.shell.disk import stored_identity
 from registry.server.change_feed import RowView
 from registry.server.standing_tasks import StandingTasks
@@ -112,6 +114,7 @@ class AgentNode:
         self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
         if self.data_dir is not None:
             _make_directory(self.data_dir)
+        self.tokens = AgentTokens(config.acl, self.data_dir)
         self._store: Store | None = None
         if config.server:
             self._store = open_store(config, self.data_dir, plugins)
@@ -241,6 +244,7 @@ class AgentNode:
             events=events,
             log_tap=self._tap,
             datacenters=role.datacenters,
+            tokens=self.tokens,
         )
         watches = Watches(facade, self._front_ends.render_watch)
         faces = [make(facade) for make in self._front_ends.makers]
@@ -357,7 +361,7 @@ class AgentNode:
 
 def _make_directory(data_dir: Path) -> None:
     try:
-        data_dir.mkdir(parents=True, exist_ok=True)
+        make_private_directory(data_dir)
     except OSError as problem:
         raise StorageError(
             f"cannot make the data directory {data_dir}: {problem.strerror}; choose one that this "

@@ -171,6 +171,7 @@ class Reloader:
         self._sync.files_edited()
         if all_parts or new.config != old.config:
             config = facade.config = reloaded_config(facade.config, new.config)
+            facade.tokens.configure(config.acl)
             facade.local.reconfigure(config)
             self._sync.reconfigure(config)
             set_level(level_of(config.log_level), facade.log_tap)

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import os
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -26,7 +25,7 @@ import msgspec
 
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
-from registry.private_files import make_private_directory, open_private
+from registry.private_files import make_private_directory, replace_private_file, sync_directory
 from registry.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
@@ -158,30 +157,11 @@ def _write_files(directory: Path, changes: FileChanges) -> None:
             if value is None:
                 (directory / file_name(name)).unlink(missing_ok=True)
             else:
-                _replace_file(directory / file_name(name), msgspec.json.encode(value))
-        _sync_directory(directory)
+                replace_private_file(directory / file_name(name), msgspec.json.encode(value))
+        sync_directory(directory)
     except OSError as problem:
         text = f"cannot write {problem.filename or directory}: {problem.strerror or problem}"
         raise (DiskFull if problem.errno in _DISK_FULL else StorageError)(text) from problem
-
-
-def _replace_file(path: Path, content: bytes) -> None:
-    """Replace the file atomically: after a crash it has the old or the new content."""
-    beside = path.with_suffix(".tmp")
-    with open(beside, "wb", opener=open_private) as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    beside.replace(path)
-
-
-def _sync_directory(directory: Path) -> None:
-    """Sync the directory, which makes renames and removals in it durable."""
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _read_files(directory: Path, kind: type[T]) -> list[T]:

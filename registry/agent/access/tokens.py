@@ -1,0 +1,100 @@
+"""The tokens that an agent uses itself: from the configuration, or set over HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from registry.config.values import Acl
+from registry.errors import StorageError
+from registry.private_files import replace_private_file, sync_directory
+from registry.tasks import wait_despite_cancellation
+
+logger = logging.getLogger("registry.agent")
+
+KINDS: Final = ("default", "agent", "agent_master", "replication")
+FILE_NAME: Final = "acl-tokens.json"
+
+
+class AgentTokens:
+    """The current tokens of one agent. All are "" while access control is off.
+
+    A token that was set over HTTP replaces the configured one. With `enable_token_persistence` it
+    is stored, and wins after each reload and restart. Otherwise it lasts until a restart, or until
+    the configuration changes that token. Raises `StorageError` if the file is unreadable.
+    """
+
+    #: For requests without a token, and for DNS.
+    default: str
+    #: For the agent's own reads and writes. It is the default token if none is set.
+    agent: str
+    #: Opens the agent's own endpoints without any server.
+    agent_master: str
+    replication: str
+
+    def __init__(self, acl: Acl | None = None, data_dir: Path | None = None) -> None:
+        self._acl = acl = acl or Acl()
+        is_stored = acl.enabled and acl.enable_token_persistence
+        self._path = data_dir / FILE_NAME if data_dir and is_stored else None
+        self._from_api = _read(self._path) if self._path else {}
+        self._storing = asyncio.Lock()
+        #: Called after each change.
+        self.listeners: list[Callable[[], None]] = []
+        self._update()
+
+    def configure(self, acl: Acl) -> None:
+        """Apply reloaded settings."""
+        before, self._acl = self._acl.tokens, acl
+        if acl.tokens == before:
+            return
+        for kind in KINDS:
+            if self._path is None and getattr(before, kind) != getattr(acl.tokens, kind):
+                self._from_api.pop(kind, None)
+        self._update()
+
+    async def set(self, kind: str, token: str) -> None:
+        """Replace the token of one of `KINDS`. Raises `StorageError`; then nothing has changed."""
+        async with self._storing:
+            if self._path is not None:
+                # An empty token is not stored, so a restart returns to the configured one.
+                changed = self._from_api | {kind: token}
+                stored = {name: each for name, each in changed.items() if each}
+                loop = asyncio.get_running_loop()
+                writing = loop.run_in_executor(None, _write, self._path, stored)
+                await wait_despite_cancellation(writing)
+            self._from_api[kind] = token
+            self._update()
+
+    def _update(self) -> None:
+        for kind in KINDS:
+            configured = getattr(self._acl.tokens, kind) if self._acl.enabled else ""
+            token = self._from_api.get(kind, configured)
+            if configured and token != configured:
+                logger.warning("a token set over HTTP replaces the configured one: kind=%s", kind)
+            setattr(self, kind, token)
+        self.agent = self.agent or self.default
+        for listener in self.listeners:
+            listener()
+
+
+def _read(path: Path) -> dict[str, str]:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, msgspec.MsgspecError) as problem:
+        remedy = "repair it, or delete it and set the agent's tokens again"
+        raise StorageError(f"cannot read {path}: {problem}; {remedy}") from problem
+
+
+def _write(path: Path, tokens: dict[str, str]) -> None:
+    try:
+        replace_private_file(path, msgspec.json.encode(tokens))
+        sync_directory(path.parent)
+    except OSError as problem:
+        raise StorageError(f"cannot write {path}: {problem.strerror}") from problem
