@@ -7,9 +7,11 @@ executed here or forwarded to a server.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from registry.acl.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.gossip.events import AgentEvent, EventsElsewhere, LocalEvents
 from registry.agent.process.logs import LogTap
@@ -124,6 +126,16 @@ class Events(Protocol):
         ...
 
 
+class RightsSource(Protocol):
+    """The rights of tokens: `registry.agent.access.resolver.TokenResolver`."""
+
+    async def run(self) -> None: ...
+    async def rights(self, token: str) -> Rights: ...
+    def following(
+        self, token: str, rights: Rights, changed: Callable[[], None]
+    ) -> AbstractContextManager[None]: ...
+
+
 @dataclass(slots=True)
 class AgentFacade:
     """The interface of an agent for its front ends, watches and plugins. `registry.agent.node`
@@ -151,6 +163,8 @@ class AgentFacade:
     #: Changes in the files that need a restart: names of keys, and `plugin NAME`.
     pending_restart: tuple[str, ...] = ()
     tokens: AgentTokens = field(default_factory=AgentTokens)
+    #: None while access control is off.
+    resolver: RightsSource | None = None
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
     #: The methods of the backend that nearly every request uses.
@@ -159,6 +173,15 @@ class AgentFacade:
 
     def __post_init__(self) -> None:
         self.read, self.write = self.backend.read, self.backend.write
+
+    async def rights(self) -> Rights:
+        """Return the rights of this facade's token in the agent's own datacenter.
+
+        Raises `TokenNotFound`.
+        """
+        if self.resolver is None:
+            return NO_RIGHTS if self.config.acl.enabled else ALL_RIGHTS
+        return await self.resolver.rights(self.token)
 
     def elsewhere(self, name: str) -> AgentFacade | None:
         """Return a facade for requests to another datacenter, or None if that is unknown."""
