@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 from registry.agent.facade import Backend
 from registry.errors import ConnectionLost, NoLeader, OutcomeUnknown, Overloaded, Unreachable
 from registry.rpc.pool import Pool
+from registry.server.access.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
 from registry.server.rpc.calls import (
     Call,
@@ -29,6 +30,7 @@ from registry.server.rpc.calls import (
     DatacentersCall,
     DatacenterServers,
     QueryCall,
+    with_token,
 )
 from registry.server.rpc.forwarding import Hold
 from registry.server.rpc.server_list import ServerList
@@ -131,11 +133,14 @@ class ClientBackend:
 
     # Backend
 
-    async def write(self, command: Command) -> Any:
-        return await self.ask(CommandCall(command=command))
+    def acting_as(self, token: str) -> BoundBackend:
+        return BoundBackend(self, token)
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
-        return await self.ask(QueryCall(query=query, options=options))
+    async def write(self, command: Command, token: str = "") -> Any:
+        return await self.ask(CommandCall(command=command), token)
+
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+        return await self.ask(QueryCall(query=query, options=options), token)
 
     def statistics(self) -> dict[str, dict[str, str]]:
         return {
@@ -158,7 +163,7 @@ class ClientBackend:
 
     # Asking servers
 
-    async def ask(self, call: Call[T]) -> T:
+    async def ask(self, call: Call[T], token: str = "") -> T:
         """Return the answer of one server."""
         self._count("client.rpc")
         try:
@@ -179,7 +184,7 @@ class ClientBackend:
                 connection = await hold.spend(self._pool.connect(server))
                 assert connection is not None, "without a limit of its own, it returns or raises"
                 async with asyncio.timeout(limit_s):
-                    return await call.send(connection)
+                    return await call.send(with_token(connection, token))
             except NoLeader:
                 self._count("client.rpc.failed")
                 # This server may be cut off from the others, so the next request uses another one.

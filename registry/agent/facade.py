@@ -31,9 +31,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+#: Limits for the facades that are kept by token. Any client can send any text as a token.
+_BOUND_MAX, _TOKEN_LENGTH_MAX = 4096, 256
+
 
 class Backend(Protocol):
     """Executes reads and writes of the replicated state, on this server or through RPC."""
+
+    def acting_as(self, token: str) -> Backend:
+        """Return a backend whose requests carry this token. Without a token they are anonymous.
+
+        With access control, each request may raise `PermissionDenied` or `TokenNotFound`.
+        """
+        ...
 
     async def write(self, command: Command) -> Any:
         """Return the command's result after it is committed and applied.
@@ -167,6 +177,7 @@ class AgentFacade:
     resolver: RightsSource | None = None
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
+    _bound: dict[str, AgentFacade] = field(init=False, default_factory=dict, repr=False)
     #: The methods of the backend that nearly every request uses.
     read: Callable[[Query, ReadOptions], Awaitable[ReadResult]] = field(init=False)
     write: Callable[[Command], Awaitable[Any]] = field(init=False)
@@ -183,10 +194,33 @@ class AgentFacade:
             return NO_RIGHTS if self.config.acl.enabled else ALL_RIGHTS
         return await self.resolver.rights(self.token)
 
+    def acting_as(self, token: str) -> AgentFacade:
+        """Return a facade whose requests carry this token; this one if access control is off.
+
+        It is a copy that does not follow reloads, so call this for each request.
+        """
+        if (bound := self._bound.get(token)) is not None:
+            return bound
+        if not self.config.acl.enabled:
+            return self
+        text = token.encode("utf-8", "replace").decode()  # a header may have any bytes
+        bound = replace(self, token=text, backend=self.backend.acting_as(text))
+        if isinstance(self.events, EventsElsewhere):
+            bound = bound.through(self.datacenter, bound.backend)
+        if len(self._bound) >= _BOUND_MAX:
+            del self._bound[next(iter(self._bound))]
+        if len(token) <= _TOKEN_LENGTH_MAX:
+            self._bound[token] = bound
+        return bound
+
+    def fields_changed(self) -> None:
+        """Drop the copies that `acting_as` keeps. Call this after assigning to a field."""
+        self._bound.clear()
+
     def elsewhere(self, name: str) -> AgentFacade | None:
         """Return a facade for requests to another datacenter, or None if that is unknown."""
         backend = self.datacenters.path(name)
-        return None if backend is None else self.through(name, backend)
+        return None if backend is None else self.through(name, backend.acting_as(self.token))
 
     def through(self, name: str, backend: Backend) -> AgentFacade:
         """Return a facade for requests to the datacenter that has this backend."""

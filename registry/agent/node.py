@@ -260,6 +260,7 @@ class AgentNode:
             role.use_plugins(self.plugins)
             metrics_feed.replace(self._metrics_sinks())
             facade.wants_origin = self._wants_origin()
+            facade.fields_changed()
             on_config()
 
         lifecycle = Lifecycle(self.plugins, agent_facts(config, self.node_id, self.data_dir))

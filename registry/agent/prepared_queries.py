@@ -75,7 +75,7 @@ async def _alternatives(
         return {}
     names = [each.name for each in await agent.datacenters.known()]
     paths = {name: agent.datacenters.path(name) for name in names if name != agent.datacenter}
-    others = {name: path for name, path in paths.items() if path is not None}
+    others = {name: path.acting_as(agent.token) for name, path in paths.items() if path is not None}
     chosen = dict(islice(others.items(), failover.nearest_n))
     for name in map(str.lower, failover.datacenters or ()):
         if name in others:

@@ -116,7 +116,9 @@ class Reloader:
             # Reports compare with the configuration that was read last, so that a change that needs
             # a restart is reported once.
             self.loaded = new
-            self._facade.pending_restart = self._needing_restart()
+            if (pending := self._needing_restart()) != self._facade.pending_restart:
+                self._facade.pending_restart = pending
+                self._facade.fields_changed()
         for line in report.lines():
             logger.info("reload: %s", line)
         return report
@@ -172,6 +174,7 @@ class Reloader:
         if all_parts or new.config != old.config:
             config = facade.config = reloaded_config(facade.config, new.config)
             facade.tokens.configure(config.acl)
+            facade.fields_changed()
             facade.local.reconfigure(config)
             self._sync.reconfigure(config)
             set_level(level_of(config.log_level), facade.log_tap)

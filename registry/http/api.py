@@ -136,6 +136,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
 
+    @property
+    def token(self) -> str:
+        """The token that the client sent, else the agent's default token, else ""."""
+        return self.agent.token
+
     async def body(self, limit: int | None = None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 if it is over `limit` bytes."""
         return await self.read_body(limit)

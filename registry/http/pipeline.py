@@ -23,9 +23,11 @@ from starlette.types import Receive, Scope, Send
 from registry.agent.facade import AgentFacade
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
+    NO_PARAMETERS,
     ApiRequest,
     ApiResponse,
     HttpError,
+    Parameters,
     decode_path,
     parse_query,
     text_response,
@@ -127,6 +129,7 @@ class RequestPipeline:
         """Apply the agent's configuration. Called again after a reload."""
         config = agent.config
         self.agent = agent
+        self._has_acl = config.acl.enabled
         self._pretty_always = config.dev_mode
         self._filter_unprintable = not config.disable_http_unprintable_char_filter
         self._blocked = tuple(config.http_config.block_endpoints)
@@ -205,8 +208,11 @@ class RequestPipeline:
             client = format_address(incoming.client)
             logger.error("Failed to decode query: from=%s error=%s", client, problem)
             return ApiResponse(500, headers=[("Vary", "Accept-Encoding")])
+        agent = self.agent
+        if self._has_acl:
+            agent = agent.acting_as(sent_token(query, incoming.headers) or agent.tokens.default)
         request = ApiRequest(
-            agent=self.agent,
+            agent=agent,
             method=incoming.method,
             path=path,
             argument=match.argument,
@@ -274,6 +280,16 @@ class RequestPipeline:
         mapped = getattr(client, "ipv4_mapped", None) or client
         if not any(mapped in network for network in self._writers):
             raise HttpError(403, RESTRICTED)
+
+
+def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
+    """Return the token in `?token=`, else in `X-Consul-Token`, else a bearer token, else ""."""
+    if query is not NO_PARAMETERS and (token := query.get("token")):
+        return token
+    if token := headers.get("x-consul-token", ""):
+        return token
+    scheme, _, token = headers.get("authorization", "").partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else ""
 
 
 def _error_response(

@@ -123,6 +123,9 @@ class _Unreachable:
 
     read = write = ask = _fail
 
+    def acting_as(self, token: str) -> _Unreachable:
+        return self
+
     def statistics(self) -> dict[str, dict[str, str]]:
         return {}
 

@@ -25,8 +25,16 @@ import msgspec
 from registry.errors import ConnectionLost, NoPath, OutcomeUnknown, Unavailable, Unreachable
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
+from registry.server.access.bound import BoundBackend
 from registry.server.members import ServerMember, server_of
-from registry.server.rpc.calls import Call, CommandCall, DatacenterServers, QueryCall, RelayCall
+from registry.server.rpc.calls import (
+    Call,
+    CommandCall,
+    DatacenterServers,
+    QueryCall,
+    RelayCall,
+    with_token,
+)
 from registry.server.rpc.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
@@ -197,17 +205,19 @@ class RemoteBackend:
     def __init__(self, datacenter: str, relay: Callable[[RelayCall], Awaitable[bytes]]) -> None:
         self._datacenter, self._relay = datacenter, relay
 
-    async def ask(self, call: Call[T]) -> T:
+    async def ask(self, call: Call[T], token: str = "") -> T:
         waits_ms = int(call.takes_s * 1000)
-        return await call.send(
-            _RelayTarget(self._datacenter, self._relay, call.repeatable, waits_ms)
-        )
+        target = _RelayTarget(self._datacenter, self._relay, call.repeatable, waits_ms)
+        return await call.send(with_token(target, token))
 
-    async def write(self, command: Command) -> Any:
-        return await self.ask(CommandCall(command=command))
+    def acting_as(self, token: str) -> BoundBackend:
+        return BoundBackend(self, token)
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
-        return await self.ask(QueryCall(query=query, options=options))
+    async def write(self, command: Command, token: str = "") -> Any:
+        return await self.ask(CommandCall(command=command), token)
+
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+        return await self.ask(QueryCall(query=query, options=options), token)
 
     def statistics(self) -> dict[str, dict[str, str]]:
         return {}

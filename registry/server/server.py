@@ -24,6 +24,7 @@ from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
+from registry.server.access.bound import BoundBackend
 from registry.server.answers import ANSWERS
 from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.bootstrap import Bootstrap
@@ -217,7 +218,10 @@ class Server:
         if change.role is RaftRole.LEADER:
             self.on_elected()
 
-    async def write(self, command: Command) -> Any:
+    def acting_as(self, token: str) -> BoundBackend:
+        return BoundBackend(self, token)
+
+    async def write(self, command: Command, token: str = "") -> Any:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
 
         Only a command that was refused before it was appended is tried again. If the outcome is
@@ -229,7 +233,7 @@ class Server:
             return await self.propose(command)
         except (NotLeader, *TEMPORARY_REFUSALS):
             return await self.forwarding.to_leader(
-                CommandCall(command=command), lambda: self.propose(command)
+                CommandCall(command=command), lambda: self.propose(command), token=token
             )
 
     async def propose(self, command: Command) -> Any:
@@ -263,7 +267,7 @@ class Server:
             self.on_order(command.node)
         return result
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer from this server if the consistency mode allows it, else from the leader."""
         self.count_query(1)
         asked_at_s = time.monotonic()
@@ -279,10 +283,11 @@ class Server:
         return await self.forwarding.to_leader(
             call,
             lambda: self.reads.read(query, call.options_left()),
+            token=token,
             hold_s=FOLLOWER_HOLD_S if isinstance(query, ChangedAfter) else None,
         )
 
-    async def ask(self, call: Call[T]) -> T:
+    async def ask(self, call: Call[T], token: str = "") -> T:
         """Answer a call, or make the leader answer if only it can.
 
         Raises `NotLeader` if another server has forwarded the call here by mistake.
@@ -292,7 +297,7 @@ class Server:
             return ANSWERS[type(call)](self, call)
 
         if isinstance(call, LeaderCall) and not call.hop:
-            return await self.forwarding.to_leader(call, answer)
+            return await self.forwarding.to_leader(call, answer, token=token)
         return await answer()
 
     @property

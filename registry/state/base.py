@@ -112,6 +112,7 @@ class WriteOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: str = ""  # the reason that the client gave
     identity: str = ""  # the client's name, if an auth method identified it
     roles: tuple[str, ...] = ()
+    accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):

@@ -62,6 +62,10 @@ class InstantBackend:
             DumpCall: self._dump,
         }
 
+    def acting_as(self, token: str) -> InstantBackend:
+        """Return this backend: it has no access control."""
+        return self
+
     async def write(self, command: Command) -> Any:
         stamped = command.stamped(int(time.time() * 1000))
         entry = Entry(next(self._indexes), 1, EntryKind.COMMAND, encode_command(stamped))

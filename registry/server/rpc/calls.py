@@ -36,6 +36,7 @@ from registry.state.results import decode_result
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
+WITH_TOKEN = "with-token"
 DUMP_NEXT, DUMP_CLOSE = "dump-next", "dump-close"
 
 #: Values above this size take some milliseconds to decode, so they are decoded in the background.
@@ -72,6 +73,27 @@ class CallTarget(Protocol):
     """The target of calls: a connection to a server, or a relay to another datacenter."""
 
     async def call(self, method: str, body: bytes) -> bytes: ...
+
+
+class TokenEnvelope(msgspec.Struct, frozen=True, array_like=True):
+    """The body of `WITH_TOKEN`: a message and its token. A message without it is anonymous."""
+
+    token: str
+    method: str
+    body: bytes
+
+
+class _TokenTarget:
+    def __init__(self, target: CallTarget, token: str) -> None:
+        self._target, self._token = target, token
+
+    async def call(self, method: str, body: bytes) -> bytes:
+        return await self._target.call(WITH_TOKEN, encode(TokenEnvelope(self._token, method, body)))
+
+
+def with_token(target: CallTarget, token: str) -> CallTarget:
+    """Return a target that adds the token, if there is one, to each message."""
+    return _TokenTarget(target, token) if token else target
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +13,7 @@ from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
 from registry.rpc.server import Caller, RpcHandler
 from registry.server.answers import ANSWERS
 from registry.server.rpc import calls
-from registry.server.rpc.kept_pages import KeptPages
+from registry.server.rpc.kept_pages import KeptPages, new_handle
 from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages, joined
@@ -56,11 +55,8 @@ class ServerCalls:
     def __init__(self, server: Server) -> None:
         self._server = server
         self._dumps: dict[Caller, dict[int, _OpenDump]] = {}
-        self._handles = itertools.count(1)
         self._pages = KeptPages()
-
-    def handlers(self) -> Mapping[str, RpcHandler]:
-        return {
+        self._handlers: dict[str, Callable[..., Awaitable[bytes]]] = {
             **{kind.method: partial(self._answer, kind) for kind in ANSWERS},
             calls.WRITE: self.write,
             calls.READ: self.read,
@@ -70,10 +66,22 @@ class ServerCalls:
             calls.DUMP_CLOSE: self.close_dump,
         }
 
-    async def _answer(self, kind: type[calls.Call[Any]], caller: Caller, body: bytes) -> bytes:
-        return calls.encode_answer(await self._server.ask(kind.from_body(body)))
+    def handlers(self) -> Mapping[str, RpcHandler]:
+        return {**self._handlers, calls.WITH_TOKEN: self._open_envelope}
 
-    async def write(self, caller: Caller, body: bytes) -> bytes:
+    async def _open_envelope(self, caller: Caller, body: bytes) -> bytes:
+        sent = calls.decode(body, calls.TokenEnvelope)
+        # A relay in an envelope could pass from datacenter to datacenter without end.
+        if sent.method not in self._handlers or sent.method == calls.RelayCall.method:
+            raise NotFound(f"unknown RPC method {sent.method!r}")
+        return await self._handlers[sent.method](caller, sent.body, sent.token)
+
+    async def _answer(
+        self, kind: type[calls.Call[Any]], caller: Caller, body: bytes, token: str = ""
+    ) -> bytes:
+        return calls.encode_answer(await self._server.ask(kind.from_body(body), token))
+
+    async def write(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.decode(body, calls.WriteCall)
         try:
             command = decode_command(call.command)
@@ -83,7 +91,7 @@ class ServerCalls:
         carry_out = self._server.propose if call.hop else self._server.write
         return encode_result(await carry_out(command))
 
-    async def read(self, caller: Caller, body: bytes) -> bytes:
+    async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.decode(body, calls.ReadCall)
         try:
             query = decode_query(call.query)
@@ -109,30 +117,30 @@ class ServerCalls:
             )
         )
 
-    async def read_on(self, caller: Caller, body: bytes) -> bytes:
+    async def read_on(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         """The next pages of a long answer; empty at the end."""
         return calls.encode(self._pages.take(caller, calls.decode(body, calls.ReadOnCall).handle))
 
-    async def open_dump(self, caller: Caller, body: bytes) -> bytes:
+    async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.DumpCall.from_body(body)
         if len(self._dumps.get(caller, ())) >= DUMPS_MAX:
             raise Overloaded("too many snapshots are being read by one agent; retry later")
-        dump = await self._server.ask(call)
+        dump = await self._server.ask(call, token)
         if caller not in self._dumps:
             self._dumps[caller] = {}
             caller.on_end.append(lambda: self._forget(caller))
-        handle = next(self._handles)
+        handle = new_handle()
         self._dumps[caller][handle] = _OpenDump(dump)
         return calls.encode(calls.DumpOpened(handle, dump.index, dump.term))
 
-    async def next_of_dump(self, caller: Caller, body: bytes) -> bytes:
+    async def next_of_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         """The next piece of a state dump; empty at the end."""
         dump = self._dumps.get(caller, {}).get(calls.decode(body, calls.DumpHandle).handle)
         if dump is None:
             raise NotFound("this snapshot is not open any more")
         return await dump.next()
 
-    async def close_dump(self, caller: Caller, body: bytes) -> bytes:
+    async def close_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         handle = calls.decode(body, calls.DumpHandle).handle
         dump = self._dumps.get(caller, {}).pop(handle, None)
         if dump is not None:

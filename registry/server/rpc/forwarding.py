@@ -33,7 +33,7 @@ from registry.raft.membership import ChangePending
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
-from registry.server.rpc.calls import LeaderCall
+from registry.server.rpc.calls import LeaderCall, with_token
 
 T = TypeVar("T")
 
@@ -118,9 +118,10 @@ class Forwarding:
         call: LeaderCall[T],
         answer: Callable[[], Awaitable[T]],
         *,
+        token: str = "",
         hold_s: float | None = None,
     ) -> T:
-        """Run `answer` if this server leads, else send `call` to the leader.
+        """Run `answer` if this server leads, else send `call` with `token` to the leader.
 
         `hold_s` is the time without a leader if it differs from the default.
 
@@ -142,7 +143,8 @@ class Forwarding:
                 if address := self.address_of(leader):
                     connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
-                    return await self._at(leader, forwarded.send(connection), limit_s)
+                    sent = forwarded.send(with_token(connection, token))
+                    return await self._at(leader, sent, limit_s)
             except (NotLeader, Unreachable):
                 refusal = None  # nothing was executed
             except TEMPORARY_REFUSALS as problem:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
+import secrets
 from collections import deque
 from dataclasses import dataclass
 from typing import Final
@@ -23,6 +23,11 @@ ANSWERS_MAX: Final = 64
 KEPT_S: Final = 30.0
 
 
+def new_handle() -> int:
+    """A handle that cannot be guessed: all callers behind a relay share one connection."""
+    return 1 + secrets.randbits(62)
+
+
 @dataclass(slots=True)
 class _Kept:
     pieces: deque[bytes]
@@ -34,7 +39,6 @@ class KeptPages:
 
     def __init__(self) -> None:
         self._kept: dict[Caller, dict[int, _Kept]] = {}
-        self._handles = itertools.count(1)
 
     def keep(self, caller: Caller, pages: Pages) -> int:
         """Keep an answer and return its handle. Raises `Overloaded` if too many are open."""
@@ -43,7 +47,7 @@ class KeptPages:
             caller.on_end.append(lambda: self._forget(caller))
         if len(self._kept[caller]) >= ANSWERS_MAX:
             raise Overloaded("too many long answers are being read by one agent; retry later")
-        handle = next(self._handles)
+        handle = new_handle()
         self._kept[caller][handle] = _Kept(pages.pieces, self._expiry(caller, handle))
         return handle
 
