@@ -200,12 +200,13 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The origin of a write: the address of the HTTP client, its `?reason=` if given, and its
-    identity if an auth method knows it."""
+    """The origin of a write: the address of the HTTP client, its `?reason=` if given, its
+    identity if an auth method knows it, and the accessor of its token if access control is on."""
 
     client: str = ""
     reason: str = ""
     identity: Identity | None = None
+    accessor: str = ""
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):

@@ -311,7 +311,9 @@ class AgentNode:
         return {sink.name: sink for sink in self.plugins.metrics_sinks()}
 
     def _wants_origin(self) -> bool:
-        return any(sink.wants_origin for sink in self.plugins.change_sinks())
+        # Sinks may run on other agents. With access control they get the accessor in any case.
+        sinks = self.plugins.change_sinks()
+        return self.config.acl.enabled or any(sink.wants_origin for sink in sinks)
 
     async def _stop_gracefully(self, role: AgentRole, pools: Pools) -> None:
         """Transfer leadership and, if requested, leave the cluster.

@@ -66,7 +66,7 @@ def shown_origin(origin: base.WriteOrigin | None) -> Origin | None:
     if origin is None:
         return None
     identity = Identity(origin.identity, origin.roles) if origin.identity else None
-    return Origin(origin.client, origin.reason, identity)
+    return Origin(origin.client, origin.reason, identity, origin.accessor)
 
 
 def _write(

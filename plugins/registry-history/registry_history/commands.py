@@ -88,6 +88,8 @@ def _show(arguments: argparse.Namespace) -> None:
 def _line(version: dict[str, Any]) -> str:
     time = version["Time"] or "at an unknown time"
     who = version.get("Identity") or version["Client"] or "-"
+    if accessor := version.get("AccessorID"):
+        who += f" token {accessor[:8]}"
     head = f"{version['Index']:>8}  {time:24}  {who:15}"
     if version["Deleted"]:
         value = painted("deleted", RED)

@@ -70,6 +70,8 @@ def _row(version: Version, *, with_key: bool) -> str:
         value = f"<code>{_shown(version.value)}</code>" if version.value else "<em>empty</em>"
     reason = f'<br><span class="faint">{_shown(version.reason.encode())}</span>'
     who = escape(version.identity or version.client) or "–"
+    if version.accessor:
+        who += f"<br>token <code>{escape(version.accessor[:8])}</code>"
     return (
         f'<tr><td>{version.index}</td><td style="white-space:nowrap">{when}</td>{key}'
         f"<td>{value}</td><td>{who}{reason if version.reason else ''}"

@@ -45,6 +45,7 @@ class VersionView(TypedDict):
     Value: str | None
     Flags: int
     Session: str
+    AccessorID: str
     Identity: str
     Client: str
     Reason: str
@@ -178,6 +179,7 @@ def _version_view(version: Version) -> VersionView:
         "Value": base64.b64encode(value).decode() if value is not None else None,
         "Flags": version.flags,
         "Session": version.session,
+        "AccessorID": version.accessor,
         "Identity": version.identity,
         "Client": version.client,
         "Reason": version.reason,

@@ -58,7 +58,8 @@ INSERT INTO place VALUES (0, -1, 0, NULL, NULL, 0);
 """
 
 _COLUMNS = (
-    "key, idx, modify_idx, time_ms, witnessed, flags, session, identity, client, reason, value"
+    "key, idx, modify_idx, time_ms, witnessed, flags, session, "
+    "accessor, identity, client, reason, value"
 )
 
 
@@ -80,6 +81,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     value: bytes | None
     flags: int = 0
     session: str = ""
+    accessor: str = ""
     identity: str = ""
     client: str = ""
     reason: str = ""
@@ -148,8 +150,8 @@ class HistoryStore:
         elif found != FORMAT:
             raise RuntimeError(f"the history is of format {found}, this plugin's is {FORMAT}")
         columns = {name for _, name, *_ in self._db.execute("PRAGMA table_info(versions)")}
-        if "identity" not in columns:  # files of earlier versions lack this column
-            self._db.execute("ALTER TABLE versions ADD COLUMN identity TEXT NOT NULL DEFAULT ''")
+        for name in sorted({"identity", "accessor"} - columns):  # earlier versions lack them
+            self._db.execute(f"ALTER TABLE versions ADD COLUMN {name} TEXT NOT NULL DEFAULT ''")
         # Files of earlier versions lack this index.
         self._db.execute("CREATE INDEX IF NOT EXISTS versions_by_index ON versions (idx)")
         self._db.execute("CREATE TEMP TABLE reset_keys (key BLOB PRIMARY KEY) WITHOUT ROWID")
@@ -234,6 +236,7 @@ class HistoryStore:
             value=value["Value"] if value is not None else None,
             flags=value["Flags"] if value is not None else 0,
             session=value["Session"] if value is not None else "",
+            accessor=origin.accessor if origin is not None else "",
             identity=origin.identity.name if origin is not None and origin.identity else "",
             client=origin.client if origin is not None else "",
             reason=origin.reason if origin is not None else "",
@@ -281,7 +284,7 @@ class HistoryStore:
         ends = (version.index, now_ms) if version.is_deletion else (None, None)
         self._db.execute(
             f"INSERT OR REPLACE INTO versions ({_COLUMNS}, until_idx, until_ms)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 version.key,
                 version.index,
@@ -290,6 +293,7 @@ class HistoryStore:
                 version.time_ms is not None,
                 _signed(version.flags),
                 version.session,
+                version.accessor,
                 version.identity,
                 version.client,
                 version.reason,
@@ -480,7 +484,7 @@ class HistoryStore:
 
 def _version(row: tuple[Any, ...]) -> Version:
     key, index, modify_index, time_ms, witnessed, flags, session, *who, reason, value = row
-    identity, client = who
+    accessor, identity, client = who
     return Version(
         key=key,
         index=index,
@@ -489,6 +493,7 @@ def _version(row: tuple[Any, ...]) -> Version:
         value=value,
         flags=flags & _U64,
         session=session,
+        accessor=accessor,
         identity=identity,
         client=client,
         reason=reason,

@@ -78,7 +78,7 @@ def value_at(store: HistoryStore, key: bytes, index: int) -> bytes | None:
 
 
 def test_a_version_has_time_client_and_reason(store: HistoryStore) -> None:
-    origin = Origin("192.0.2.1", "because", Identity("alice"))
+    origin = Origin("192.0.2.1", "because", Identity("alice"), "accessor-1")
     store.apply([put(5, "a", b"1", flags=2**64 - 1, origin=origin), delete(6, "a")])
     deleted, written = store.versions(b"a", limit=10).versions
     assert written == Version(
@@ -88,6 +88,7 @@ def test_a_version_has_time_client_and_reason(store: HistoryStore) -> None:
         time_ms=300_000,
         value=b"1",
         flags=2**64 - 1,
+        accessor="accessor-1",
         identity="alice",
         client="192.0.2.1",
         reason="because",
@@ -101,6 +102,7 @@ def test_a_file_of_an_earlier_version_is_upgraded(tmp_path: Path) -> None:
     store.close()
     earlier = sqlite3.connect(tmp_path / "history.db")
     earlier.execute("ALTER TABLE versions DROP COLUMN identity")
+    earlier.execute("ALTER TABLE versions DROP COLUMN accessor")
     earlier.close()
     store = open_store(tmp_path)
     origin = Origin(identity=Identity("alice"))

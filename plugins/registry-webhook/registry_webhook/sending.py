@@ -236,4 +236,6 @@ def encoded(change: Change) -> bytes:
 
 def _shown(origin: Origin) -> dict[str, str]:
     shown = {"Client": origin.client, "Reason": origin.reason}
+    if origin.accessor:
+        shown["AccessorID"] = origin.accessor
     return shown | {"Identity": origin.identity.name} if origin.identity else shown

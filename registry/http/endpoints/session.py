@@ -12,7 +12,7 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.bodies import UNDECODABLE, decode_json, json_body
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import Refusal, argument, rejections
-from registry.http.params import DATACENTER, READ
+from registry.http.params import DATACENTER, READ, REASON
 from registry.http.reads import answer
 from registry.http.shapes.body_readers import (
     anything,
@@ -23,7 +23,7 @@ from registry.http.shapes.body_readers import (
     struct,
 )
 from registry.http.shapes.views import View, derived_from
-from registry.http.targets import validate_datacenter, write
+from registry.http.targets import validate_datacenter, with_origin, write
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,
@@ -181,10 +181,10 @@ def _with_ttl(request: ApiRequest, command: SessionCreate) -> SessionCreate:
     return msgspec.structs.replace(command, ttl_ns=ttl_ns)
 
 
-@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, _NO_UUID)
+@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, REASON, _NO_UUID)
 async def destroy(request: ApiRequest) -> bool:
     """Destroy a session; its locked keys are released or deleted."""
-    await write(request, SessionDestroy(id=_SESSION.of(request)))
+    await write(request, with_origin(request, SessionDestroy(id=_SESSION.of(request))))
     return True
 
 
