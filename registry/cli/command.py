@@ -203,14 +203,14 @@ class Invocation:
             print(step, flush=True)
 
 
-def read_data(argument: str) -> bytes:
+def read_data(argument: str, failure: str = "Error!") -> bytes:
     """Return the bytes of a DATA argument: @FILE, - for standard input, or the text itself.
 
-    Raises `CommandError` if the file cannot be read.
+    Raises `CommandError` if the file cannot be read; its message starts with `failure`.
     """
     if argument.startswith("@"):
         path = argument[1:]
-        with file_fails_as("Error! Failed to read file", path), open(path, "rb") as file:
+        with file_fails_as(f"{failure} Failed to read file", path), open(path, "rb") as file:
             return file.read()
     if argument == "-":
         return sys.stdin.buffer.read()

@@ -17,8 +17,38 @@ from registry.cli.output import warn, write_utf8
 from registry.errors import RegistryError
 from registry.goflags import FlagError, HelpWanted, parse_flags
 
-#: Command -> (module, summary). In a name with several words, the first words are groups.
+#: Command -> (module, summary). In a name with several words, the first words are groups. A module
+#: is in `registry.cli.commands`, unless its name starts with another package of `registry.cli`.
 COMMANDS = {
+    "acl auth-method create": ("acl.auth_methods", "Create an auth method"),
+    "acl auth-method delete": ("acl.auth_methods", "Delete an auth method"),
+    "acl auth-method list": ("acl.auth_methods", "List auth methods"),
+    "acl auth-method read": ("acl.auth_methods", "Show an auth method"),
+    "acl auth-method update": ("acl.auth_methods", "Change an auth method"),
+    "acl binding-rule create": ("acl.binding_rules", "Create a binding rule"),
+    "acl binding-rule delete": ("acl.binding_rules", "Delete a binding rule"),
+    "acl binding-rule list": ("acl.binding_rules", "List binding rules"),
+    "acl binding-rule read": ("acl.binding_rules", "Show a binding rule"),
+    "acl binding-rule update": ("acl.binding_rules", "Change a binding rule"),
+    "acl bootstrap": ("acl.tokens", "Create the first token"),
+    "acl policy create": ("acl.policies", "Create a policy"),
+    "acl policy delete": ("acl.policies", "Delete a policy"),
+    "acl policy list": ("acl.policies", "List policies"),
+    "acl policy read": ("acl.policies", "Show a policy"),
+    "acl policy update": ("acl.policies", "Change a policy"),
+    "acl role create": ("acl.roles", "Create a role"),
+    "acl role delete": ("acl.roles", "Delete a role"),
+    "acl role list": ("acl.roles", "List roles"),
+    "acl role read": ("acl.roles", "Show a role"),
+    "acl role update": ("acl.roles", "Change a role"),
+    "acl set-agent-token": ("acl.tokens", "Give a token to an agent"),
+    "acl token clone": ("acl.tokens", "Copy a token"),
+    "acl token create": ("acl.tokens", "Create a token"),
+    "acl token delete": ("acl.tokens", "Delete a token"),
+    "acl token list": ("acl.tokens", "List tokens"),
+    "acl token read": ("acl.tokens", "Show a token"),
+    "acl token update": ("acl.tokens", "Change a token"),
+    "acl translate-rules": ("acl.policies", "Convert the rules of a legacy token"),
     "agent": ("agent", "Run an agent"),
     "catalog datacenters": ("catalog", "List datacenters"),
     "catalog nodes": ("catalog", "List nodes"),
@@ -43,8 +73,8 @@ COMMANDS = {
     "kv put": ("kv", "Write a key"),
     "leave": ("cluster", "Make an agent leave gracefully"),
     "lock": ("lock", "Run a program while holding a lock"),
-    "login": ("login", "Exchange a bearer token for an ACL token"),
-    "logout": ("login", "Destroy a token from login"),
+    "login": ("acl.login", "Exchange a bearer token for an ACL token"),
+    "logout": ("acl.login", "Destroy a token from login"),
     "maint": ("maint", "Show or switch maintenance mode"),
     "members": ("cluster", "List the members of the cluster"),
     "monitor": ("cluster", "Follow the log of an agent"),
@@ -71,6 +101,12 @@ COMMANDS = {
 }
 
 GROUPS = {
+    "acl": "Manage access control",
+    "acl auth-method": "Manage the methods that verify logins",
+    "acl binding-rule": "Manage the rules that give rights to logins",
+    "acl policy": "Manage policies",
+    "acl role": "Manage roles",
+    "acl token": "Manage tokens",
     "catalog": "Query the catalog",
     "config": "Work with configuration entries",
     "kv": "Work with the key-value store",
@@ -196,7 +232,8 @@ def _show_help(words: list[str]) -> int:
 
 def load(name: str) -> CommandSpec:
     """Import the module of a command and return the command."""
-    import_module(f"registry.cli.commands.{COMMANDS[name][0]}")
+    module = COMMANDS[name][0]
+    import_module(f"registry.cli.{module}" if "." in module else f"registry.cli.commands.{module}")
     return DEFINED[name]
 
 

@@ -47,6 +47,71 @@ SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace"}
 
 #: Command -> its own flags, and the common flags, as existing scripts use them.
 FLAGS: dict[str, tuple[str, set[str]]] = {
+    "acl auth-method create": (
+        "config description display-name format kubernetes-ca-cert kubernetes-host"
+        " kubernetes-service-account-jwt max-token-ttl meta name token-locality type",
+        SERVER_FLAGS,
+    ),
+    "acl auth-method delete": ("name", SERVER_FLAGS),
+    "acl auth-method list": ("format meta", SERVER_FLAGS),
+    "acl auth-method read": ("format meta name", SERVER_FLAGS),
+    "acl auth-method update": (
+        "config description display-name format kubernetes-ca-cert kubernetes-host"
+        " kubernetes-service-account-jwt max-token-ttl meta name no-merge token-locality",
+        SERVER_FLAGS,
+    ),
+    "acl binding-rule create": (
+        "bind-name bind-type description format meta method selector",
+        SERVER_FLAGS,
+    ),
+    "acl binding-rule delete": ("id", SERVER_FLAGS),
+    "acl binding-rule list": ("format meta method", SERVER_FLAGS),
+    "acl binding-rule read": ("format id meta", SERVER_FLAGS),
+    "acl binding-rule update": (
+        "bind-name bind-type description format id meta no-merge selector",
+        SERVER_FLAGS,
+    ),
+    "acl bootstrap": ("format", SERVER_FLAGS),
+    "acl policy create": (
+        "description format from-token meta name rules token-secret valid-datacenter",
+        SERVER_FLAGS,
+    ),
+    "acl policy delete": ("id name", SERVER_FLAGS),
+    "acl policy list": ("format meta", SERVER_FLAGS),
+    "acl policy read": ("format id meta name", SERVER_FLAGS),
+    "acl policy update": (
+        "description format id meta name no-merge rules valid-datacenter",
+        SERVER_FLAGS,
+    ),
+    "acl role create": (
+        "description format meta name node-identity policy-id policy-name service-identity",
+        SERVER_FLAGS,
+    ),
+    "acl role delete": ("id name", SERVER_FLAGS),
+    "acl role list": ("format meta", SERVER_FLAGS),
+    "acl role read": ("format id meta name", SERVER_FLAGS),
+    "acl role update": (
+        "description format id meta name no-merge node-identity policy-id policy-name"
+        " service-identity",
+        SERVER_FLAGS,
+    ),
+    "acl set-agent-token": ("", SERVER_FLAGS),
+    "acl token clone": ("description format id", SERVER_FLAGS),
+    "acl token create": (
+        "accessor description expires-ttl format local meta node-identity policy-id policy-name"
+        " role-id role-name secret service-identity",
+        SERVER_FLAGS,
+    ),
+    "acl token delete": ("id", SERVER_FLAGS),
+    "acl token list": ("format meta", SERVER_FLAGS),
+    "acl token read": ("format id meta self", SERVER_FLAGS),
+    "acl token update": (
+        "description format id merge-node-identities merge-policies merge-roles"
+        " merge-service-identities meta node-identity policy-id policy-name role-id role-name"
+        " service-identity upgrade-legacy",
+        SERVER_FLAGS,
+    ),
+    "acl translate-rules": ("token-accessor token-secret", SERVER_FLAGS),
     "catalog datacenters": ("", SERVER_FLAGS),
     "catalog nodes": ("detailed filter near node-meta service", SERVER_FLAGS),
     "catalog services": ("node node-meta tags", SERVER_FLAGS),

@@ -63,4 +63,3 @@ def logout(call: Invocation) -> None:
     """Destroys the token of this request, which must come from login."""
     with fails_as("Error destroying token"):
         call.client.request("POST", "/v1/acl/logout")
-    print("Token destroyed")

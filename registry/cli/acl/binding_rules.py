@@ -1,0 +1,85 @@
+"""`acl binding-rule`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from registry.cli.acl.objects import (
+    BINDING_RULE,
+    DESCRIPTION,
+    ID,
+    NO_MERGE,
+    Fields,
+    given_fields,
+    validate_required,
+)
+from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
+from registry.cli.command import Invocation, command
+from registry.goflags import Flag
+
+METHOD = Flag("method", "Name of the auth method.", default="")
+
+_FLAGS = (
+    DESCRIPTION,
+    Flag("bind-type", "service, node or role. Default: service", default="service"),
+    Flag("bind-name", "Name of the service, node or role; may use ${value.NAME}.", default=""),
+    Flag("selector", "Filter expression that a login must match. Default: all", default=""),
+    *OUTPUT_FLAGS,
+)
+
+
+@command("acl binding-rule create [options]", METHOD, *_FLAGS)
+def create(call: Invocation) -> None:
+    """Creates a binding rule, which gives an identity or a role to the tokens from login.
+
+    $ registry acl binding-rule create -method ci -bind-type service -bind-name '${value.name}'
+    """
+    validate_required(call, "method", "bind-type", "bind-name")
+    show(call, BINDING_RULE.create(call, _changed(call, {"AuthMethod": call["method"]})), _lines)
+
+
+@command("acl binding-rule list [options]", METHOD, *OUTPUT_FLAGS)
+def list_rules(call: Invocation) -> None:
+    """Lists all binding rules, or those of one auth method."""
+    show(call, BINDING_RULE.read_all(call, authmethod=call["method"] or None), _entry_lines)
+
+
+@command("acl binding-rule read [options] -id ID", ID, *OUTPUT_FLAGS)
+def read(call: Invocation) -> None:
+    """Shows one binding rule."""
+    show(call, BINDING_RULE.read(call, BINDING_RULE.chosen_id(call)), _lines)
+
+
+@command("acl binding-rule update [options] -id ID", ID, NO_MERGE, *_FLAGS)
+def update(call: Invocation) -> None:
+    """Changes a binding rule. Tokens from earlier logins keep their rights."""
+    rule_id = BINDING_RULE.chosen_id(call)
+    rule = _changed(call, BINDING_RULE.kept_fields(call, rule_id))
+    show(call, BINDING_RULE.update(call, rule_id, rule), _lines)
+
+
+@command("acl binding-rule delete [options] -id ID", ID)
+def delete(call: Invocation) -> None:
+    """Deletes a binding rule. Tokens from earlier logins keep their rights."""
+    BINDING_RULE.delete(call, BINDING_RULE.chosen_id(call))
+
+
+def _changed(call: Invocation, rule: Fields) -> Fields:
+    """The rule with the values of the flags."""
+    given = given_fields(
+        call,
+        Description="description",
+        BindType="bind-type",
+        BindName="bind-name",
+        Selector="selector",
+    )
+    return {"BindType": call["bind-type"]} | rule | given
+
+
+def _lines(rule: Fields, meta: Mapping[str, object]) -> list[str]:
+    names = ("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector")
+    return labelled({**{name: rule[name] for name in names}, **meta})
+
+
+def _entry_lines(rule: Fields, meta: Mapping[str, object]) -> list[str]:
+    return section(rule["ID"], _lines(rule | {"ID": None}, meta))

@@ -1,0 +1,67 @@
+"""Prints the objects of access control, as aligned text or as JSON."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from registry.cli.acl.objects import Fields
+from registry.cli.command import Invocation
+from registry.goflags import Flag, switch
+
+#: Returns the lines of an object. The second argument has the labels and values for -meta.
+Describe = Callable[[Fields, Mapping[str, object]], list[str]]
+
+
+def _format(value: str) -> str:
+    # An unknown format must fail before the request, or a new secret would be lost.
+    if value not in ("pretty", "json"):
+        raise ValueError("the formats are pretty and json")
+    return value
+
+
+FORMAT = Flag("format", "Output format: pretty or json. Default: pretty", _format, "pretty")
+OUTPUT_FLAGS = (FORMAT, switch("meta", "Also show hashes and Raft indexes."))
+
+
+def show(call: Invocation, shown: Fields | Sequence[Fields], describe: Describe) -> None:
+    """Print one object or a list of objects, as -format and -meta ask."""
+    if call["format"] == "json":
+        print(json.dumps(shown, indent=4, ensure_ascii=False))
+        return
+    for each in [shown] if isinstance(shown, dict) else shown:
+        print("\n".join(describe(each, _meta(each) if call.flags.values.get("meta") else {})))
+
+
+def _meta(fields: Fields) -> dict[str, object]:
+    return {
+        "Hash": base64.b64decode(fields["Hash"]).hex() if fields.get("Hash") else None,
+        "Create Index": fields["CreateIndex"],
+        "Modify Index": fields["ModifyIndex"],
+    }
+
+
+def labelled(values: Mapping[str, object], width: int = 14) -> list[str]:
+    """One line for each value that is not None. The values start at column `width`."""
+    return [
+        f"{label + ':':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
+        for label, value in values.items()
+        if value is not None
+    ]
+
+
+def section(title: str, lines: Iterable[str]) -> list[str]:
+    """A title with indented lines below it; nothing if there are no lines."""
+    indented = [f"   {line}" for line in lines]
+    return [f"{title}:", *indented] if indented else []
+
+
+def time_text(value: str | None) -> str | None:
+    """Convert a time of the API to the form `2020-01-02 03:04:05.6 +0000 UTC`."""
+    found = re.fullmatch(r"(.+)T(.+?)(Z|[+-]\d\d:\d\d)", value or "")
+    if found is None:
+        return value
+    offset = found[3].replace(":", "")
+    return f"{found[1]} {found[2]} " + ("+0000 UTC" if offset == "Z" else f"{offset} {offset}")

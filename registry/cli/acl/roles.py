@@ -1,0 +1,81 @@
+"""`acl role`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from registry.cli.acl.links import LINK_FLAGS, given_links, link_lines, merged
+from registry.cli.acl.objects import (
+    DESCRIPTION,
+    ID,
+    NAME,
+    NO_MERGE,
+    ROLE,
+    Fields,
+    given_fields,
+    validate_required,
+)
+from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
+from registry.cli.command import CommandError, Invocation, command
+
+_FLAGS = (NAME, DESCRIPTION, *LINK_FLAGS, *OUTPUT_FLAGS)
+
+
+@command("acl role create [options] -name NAME", *_FLAGS)
+def create(call: Invocation) -> None:
+    """Creates a role: a named set of policies and identities that tokens can use."""
+    validate_required(call, "name", wording="require")
+    links = given_links(call)
+    if not any(links.values()):
+        raise CommandError(
+            "Cannot create a role without specifying -policy-name, -policy-id, "
+            "-service-identity, or -node-identity at least once"
+        )
+    show(call, ROLE.create(call, _given(call) | links), _lines)
+
+
+@command("acl role list [options]", *OUTPUT_FLAGS)
+def list_roles(call: Invocation) -> None:
+    """Lists the roles."""
+    show(call, ROLE.read_all(call), _entry_lines)
+
+
+@command("acl role read [options]", ID, NAME, *OUTPUT_FLAGS)
+def read(call: Invocation) -> None:
+    """Shows one role, selected by -id or -name."""
+    if call["name"] and not call["id"]:
+        role = ROLE.read(call, call["name"], by_name=True)
+    else:
+        role = ROLE.read(call, ROLE.chosen_id(call))
+    show(call, role, _lines)
+
+
+@command("acl role update [options]", ID, NO_MERGE, *_FLAGS)
+def update(call: Invocation) -> None:
+    """Changes a role, selected by -id or -name. With both flags, -name is the new name.
+    The given policies and identities are added to the current ones.
+    """
+    role_id = ROLE.chosen_id(call)
+    role = ROLE.kept_fields(call, role_id) | _given(call)
+    for name, links in given_links(call).items():
+        role[name] = merged(role.get(name), links)
+    show(call, ROLE.update(call, role_id, role), _lines)
+
+
+@command("acl role delete [options]", ID, NAME)
+def delete(call: Invocation) -> None:
+    """Deletes a role, selected by -id or -name. Tokens lose its rights at once."""
+    ROLE.delete(call, ROLE.chosen_id(call))
+
+
+def _given(call: Invocation) -> Fields:
+    return given_fields(call, Name="name", Description="description")
+
+
+def _lines(role: Fields, meta: Mapping[str, object]) -> list[str]:
+    values = {name: role[name] for name in ("ID", "Name", "Description")}
+    return [*labelled({**values, **meta}), *link_lines(role)]
+
+
+def _entry_lines(role: Fields, meta: Mapping[str, object]) -> list[str]:
+    return section(role["Name"], _lines(role | {"Name": None}, meta))
