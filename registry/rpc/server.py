@@ -53,6 +53,13 @@ class Caller:
     address: str
     #: Whether it was proved to be the server that `hello` names.
     is_identified: bool = False
+    #: Whether it proved with a certificate that it is a server of this datacenter. A call that a
+    #: server relays from another datacenter never has this proof.
+    has_server_certificate: bool = False
+    #: False if this port tells servers by their certificates, and the caller has no such proof.
+    may_be_server: bool = True
+    #: Whether TLS or the gossip key encrypts the connection.
+    is_encrypted: bool = False
     #: Called when the connection ends, to free what is kept for this caller.
     on_end: list[Callable[[], None]] = field(default_factory=list)
 
