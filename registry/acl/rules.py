@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from registry.errors import HclError, InvalidRules
-from registry.values.hcl import HclReader
+from registry.values.hcl import HclReader, quote_hcl
 from registry.values.quote import quote
 
 #: Resources whose rules have a name or a prefix, and resources with one level.
@@ -43,7 +43,7 @@ class AclRule(NamedTuple):
             if resource == self.resource:
                 word, attribute = owner, name
         word += "_prefix" if self.prefix else ""
-        return f'{word} {quote(self.name)} {{ {attribute} = "{self.access}" }}'
+        return f'{word} {quote_hcl(self.name)} {{ {attribute} = "{self.access}" }}'
 
 
 @lru_cache(maxsize=256)  # many tokens share a policy
@@ -52,14 +52,8 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
 
     Unknown words give no rights and are ignored. In a `legacy` text each name is a prefix.
     """
-    if len(text) > RULES_LENGTH_MAX:
-        raise _unreadable(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
-    try:
-        document = HclReader(text, joins_lists=True).read()
-    except HclError as error:
-        raise _unreadable(str(error)) from None
     rules = []
-    for spelling, value in document.items():
+    for spelling, value in read_document(text).items():
         word = spelling.lower()
         resource = word.removesuffix("_prefix")
         if word in UNNAMED and value != "":
@@ -70,6 +64,16 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
                 for controlled, level in _levels(word, name, body):
                     rules.append(AclRule(controlled, name, prefix, level, policy))
     return tuple(rules)
+
+
+def read_document(text: str) -> dict[str, Any]:
+    """Return the members of a rule text, without checking them. Raises `InvalidRules`."""
+    if len(text) > RULES_LENGTH_MAX:
+        raise _unreadable(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
+    try:
+        return HclReader(text, joins_lists=True).read()
+    except HclError as error:
+        raise _unreadable(str(error)) from None
 
 
 def rules_error(text: str) -> str | None:

@@ -296,7 +296,7 @@ def _make_server(
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
     )
-    return Server(
+    server = Server(
         settings,
         machine,
         driver,
@@ -305,6 +305,11 @@ def _make_server(
         validators=plugins.kv_validators(),
         show=show_record,
     )
+    if config.acl.enabled:
+        from registry.server.acl.duties import AclDuties
+
+        server.duties.acl = AclDuties(server, config.acl.tokens.master)
+    return server
 
 
 def network_settings(config: AgentConfig, node_id: str) -> NetworkSettings:

@@ -20,16 +20,11 @@ _NO_TLS = (
     "agents do not use TLS among themselves yet, so this key would protect nothing; remove it, and"
     " keep the ports of the cluster in a private network"
 )
-_NO_ACCESS_CONTROL = (
-    "access control does not work yet, so every client that reaches this agent can read and change"
-    " everything; remove it or set it to false, and keep the agent's ports in a private network"
-)
+_ACL_OFF = "access control is off"
 _NO_SINK = "metrics are not sent there; let Prometheus fetch them, or a plugin send them"
 
 #: Keys that are rejected if they are set, and the reason.
 REFUSED = {
-    "acl.enabled": _NO_ACCESS_CONTROL,
-    "acl_datacenter": _NO_ACCESS_CONTROL,
     "auto_config.enabled": _NO_TLS,
     "auto_encrypt.allow_tls": _NO_TLS,
     "auto_encrypt.tls": _NO_TLS,
@@ -42,14 +37,14 @@ REFUSED = {
 
 #: Patterns of keys that have no effect, and the reason.
 WITHOUT_EFFECT = {
-    "acl.*": "access control is off",
+    "acl.*": _ACL_OFF,
     "cache.*": "the cache of this agent has no such limits",
     "disable_anonymous_signature": "no update check is ever made",
     "disable_host_node_id": "node ids are always random",
     "disable_update_check": "no update check is ever made",
     "dns_config.cache_max_age": "DNS answers are never cached",
     "dns_config.use_cache": "DNS answers are never cached",
-    "primary_datacenter": "datacenters share nothing that one of them would have to own",
+    "primary_datacenter": _ACL_OFF,
     "snapshot_agent*": "there is no snapshot agent; run `registry snapshot save` at intervals",
     "telemetry.circonus_*": _NO_SINK,
     "telemetry.dogstatsd_*": _NO_SINK,
@@ -63,11 +58,11 @@ def refused_keys(written: Mapping[str, Any]) -> Iterator[KeyProblem]:
     `written` has the values of all sources by path.
     """
     for path in sorted(written.keys() & REFUSED.keys()):
-        if not written[path] or (path == "acl_datacenter" and written.get("acl.enabled") is False):
+        if not written[path]:
             continue
         if path == "server_name" and written[path] == written.get("node_name"):
             continue
-        yield KeyProblem(path, f"{path}: {REFUSED[path]}{_related_keys(path, written)}")
+        yield KeyProblem(path, f"{path}: {REFUSED[path]}")
 
 
 def keys_without_effect(written: Mapping[str, Any], config: AgentConfig) -> list[str]:
@@ -78,6 +73,8 @@ def keys_without_effect(written: Mapping[str, Any], config: AgentConfig) -> list
     by_reason: dict[str, list[str]] = {}
     for path in sorted(written):
         reason = _reason(OLD_NAMES.get(path, path))
+        if reason == _ACL_OFF and config.acl.enabled:
+            continue
         if reason and path not in REFUSED and _is_set(path, written, config):
             by_reason.setdefault(reason, []).append(path)
     return [f"without effect: {', '.join(paths)}: {why}" for why, paths in by_reason.items()]
@@ -97,15 +94,6 @@ def _topmost(path: str) -> str:
     """Return the highest key of the same use above `path`, so that an object is named once."""
     above = path.rpartition(".")[0]
     return _topmost(above) if above and KEYS[above].use == KEYS[path].use else path
-
-
-def _related_keys(path: str, written: Mapping[str, Any]) -> str:
-    """Return text that names the other keys of access control, so that the user sees all at
-    once."""
-    if REFUSED[path] is not _NO_ACCESS_CONTROL:
-        return ""
-    others = [name for name in sorted(written) if name.startswith("acl") and name not in REFUSED]
-    return f" (the same holds for {', '.join(others)})" if others else ""
 
 
 def _reason(path: str) -> str:

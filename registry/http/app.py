@@ -7,7 +7,7 @@ from pkgutil import iter_modules
 
 from registry.agent.facade import AgentFacade
 from registry.config.web_ui import serves_ui
-from registry.http import endpoints, openapi, ui
+from registry.http import acl, endpoints, openapi, ui
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.plugin_routes import add_plugin_routes
 from registry.http.routing import Router
@@ -15,11 +15,11 @@ from registry.http.ui import files, panels
 
 _MODULES = [
     import_module(f"{package.__name__}.{module.name}")
-    for package in (endpoints, ui)
+    for package in (endpoints, acl, ui)
     for module in iter_modules(package.__path__)
 ]
 
-#: The modules of both packages that have a `routes` table.
+#: The modules of these packages that have a `routes` table.
 FAMILIES = tuple(module for module in _MODULES if hasattr(module, "routes"))
 
 

@@ -45,6 +45,7 @@ from registry.values.durations import SECOND
 from registry.values.session import Session
 
 if TYPE_CHECKING:
+    from registry.server.acl.duties import AclDuties
     from registry.server.server import Server
 
 logger = logging.getLogger("registry.server.leader")
@@ -79,6 +80,8 @@ class LeaderDuties:
         )
         self._confirmation.on_found = self.reconciler.request_pass
         self.reconciler.change_error = self._confirmation.change_error
+        #: None while access control is off.
+        self.acl: AclDuties | None = None
         self._leading = asyncio.Event()
         self._ended = asyncio.Event()  # set when this leadership ends; each has its own
         self.timers = SessionTimers(
@@ -148,6 +151,8 @@ class LeaderDuties:
             group.create_task(self._server.feed.lead())
             group.create_task(drop_abandoned(self._machine, self._server.propose))
             group.create_task(self._confirmation.run())
+            if self.acl is not None:
+                group.create_task(self.acl.lead())
 
     async def _keep_timers(self) -> None:
         """Start the timers of all sessions, now and after each restore of the state."""

@@ -102,7 +102,7 @@ def max_index(reader: Reader, *names: str) -> int:
 
 
 #: The set of commands that this version knows. Each release with new commands raises it by one.
-FEATURE_LEVEL: Final = 3
+FEATURE_LEVEL: Final = 4
 
 
 class WriteOrigin(msgspec.Struct, frozen=True, omit_defaults=True):

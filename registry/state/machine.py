@@ -34,6 +34,8 @@ from registry.state import (
     times,
     txn,
 )
+from registry.state.acl import grants, policies, setup, tokens
+from registry.state.acl import tables as acl_tables
 from registry.state.backup import old_commands, restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
 from registry.state.backup.restore import (
@@ -82,10 +84,14 @@ FAMILIES: Final = (
     search,
     sinks,
     times,
+    grants,
+    policies,
+    tokens,
+    setup,
 )
 
 #: All modules that store rows in the state.
-KEEPERS: Final = (base, catalog_records, *FAMILIES)
+KEEPERS: Final = (base, catalog_records, acl_tables, *FAMILIES)
 
 
 def _tagged_subclasses(base: type[Any], modules: Sequence[ModuleType]) -> tuple[type[Any], ...]:

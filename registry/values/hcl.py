@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 from registry.errors import HclError
+from registry.values.quote import quote
 
 #: Limit of nesting: deeper than any key needs, and well below the interpreter's own limit.
 DEPTH_MAX = 64
@@ -203,6 +204,34 @@ class HclReader:
         raise HclError(reason, at.line, at.column)
 
 
+def quote_hcl(text: str) -> str:
+    """The text as a string of HCL. `${` is escaped, because it would hide the closing quote."""
+    return quote(text).replace("${", r"\u0024{")
+
+
+def top_level_parts(text: str) -> Iterator[tuple[list[str], str]]:
+    """Yield the comments and the text of each top-level member of a valid text.
+
+    Comments after the last member come with an empty text. JSON is one member.
+    """
+    comments: list[str] = []
+    words: list[str] = []
+    depth = 0
+    for match in _TOKENS.finditer(text):
+        found = match.group()
+        if match.lastgroup == "skip":
+            comments += [found.rstrip()] if found.strip() else []
+        elif words or found != ",":
+            depth += (found in ("{", "[")) - (found in ("}", "]"))
+            is_last = found in ("}", "]") or words[-1:] in (["="], [":"])
+            words.append(found)
+            if is_last and not depth:
+                yield comments, " ".join(words)
+                comments, words = [], []
+    if comments:
+        yield comments, ""
+
+
 def _dedent(content: str) -> str:
     """Remove the indentation that all lines share, for a here-document that begins with `<<-`."""
     lines = content.splitlines(keepends=True)
@@ -214,7 +243,7 @@ def _dedent(content: str) -> str:
 def _number(text: str) -> int | float:
     digits = text.lstrip("-")
     if digits[:2].lower() == "0x":
-        return int(text, 16)
+        return int(text, 16) if len(digits) <= 1000 else float("inf")  # too long to print
     if re.fullmatch(r"[0-9]+", digits) is None:
         return float(text)
     octal = len(digits) > 1 and digits.startswith("0") and re.fullmatch(r"[0-7]+", digits)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from registry.http.acl.common import DISABLED
 from registry.http.api import ApiRequest, ApiResponse, Routes
 from registry.http.bodies import json_body
-from registry.http.operations import TEXT, Refusal, argument
+from registry.http.operations import TEXT, argument
 
 routes = Routes()
 
-DISABLED = Refusal(401, "ACL support disabled")
 
 #: Patterns and methods of the old and the new ACL API.
 OPERATIONS = {
@@ -18,18 +18,7 @@ OPERATIONS = {
     "/v1/acl/rules/translate/": "GET",
     "/v1/acl/login": "POST",
     "/v1/acl/logout": "POST",
-    "/v1/acl/tokens": "GET",
-    "/v1/acl/token": "PUT",
     "/v1/acl/token/self": "GET",
-    "/v1/acl/token/": "GET PUT DELETE",
-    "/v1/acl/policies": "GET",
-    "/v1/acl/policy": "PUT",
-    "/v1/acl/policy/name/": "GET",
-    "/v1/acl/policy/": "GET PUT DELETE",
-    "/v1/acl/roles": "GET",
-    "/v1/acl/role": "PUT",
-    "/v1/acl/role/name/": "GET",
-    "/v1/acl/role/": "GET PUT DELETE",
     "/v1/acl/auth-methods": "GET",
     "/v1/acl/auth-method": "PUT",
     "/v1/acl/auth-method/": "GET PUT DELETE",

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import sys
 
+from registry.http.acl.common import DISABLED
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.endpoints.acl import DISABLED
 from registry.http.operations import PLAIN_TEXT, Refusal, argument
 
 routes = Routes()

@@ -1,0 +1,1 @@
+"""The endpoints under `/v1/acl`. They read and show values; the servers decide about rights."""

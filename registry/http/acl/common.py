@@ -1,0 +1,80 @@
+"""The routes table, errors and reads that the endpoints of access control share."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, Final, TypeVar
+
+from registry.http.api import (
+    ApiRequest,
+    ApiResponse,
+    Function,
+    Part,
+    ReadResponse,
+    Routes,
+    index_headers,
+)
+from registry.http.errors import to_error
+from registry.http.operations import Body, Refusal
+from registry.http.reads import ask, read_response
+from registry.http.shapes.body_readers import Fields, object_schema
+from registry.state.base import Query, ReadResult, Refused
+from registry.values.acl import Token
+
+T = TypeVar("T")
+
+DISABLED: Final = Refusal(401, "ACL support disabled")
+NOT_FOUND: Final = Refusal(403, "ACL not found")
+NO_UUID: Final = Refusal(500, "failed acl … lookup: index error: …")
+TOO_LARGE: Final = Refusal(413, "… too large…")
+
+
+class AclRoutes(Routes):
+    """Routes that answer 401 while access control is off."""
+
+    def add(
+        self, method: str, pattern: str, *parts: Part, **more: Any
+    ) -> Callable[[Function], Function]:
+        add_route = super().add(method, pattern, *parts, DISABLED, **more)
+
+        def register(function: Function) -> Function:
+            add_route(function)
+            route = self.table[pattern][method]
+
+            @wraps(route.handler)
+            async def handle(request: ApiRequest) -> ApiResponse:
+                if not request.agent.config.acl.enabled:
+                    raise DISABLED.error()
+                return await route.handler(request)
+
+            self.table[pattern][method] = route._replace(handler=handle)
+            return function
+
+        return register
+
+
+def object_body(table: Fields, invalid: Refusal) -> Body:
+    return Body(object_schema(table), refusals=(invalid, TOO_LARGE))
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+async def find_one(request: ApiRequest, query: Query, missing: Refusal = NOT_FOUND) -> ReadResult:
+    """Run a query for one object. Raise `missing` if there is none, or if it has expired."""
+    meta = await ask(request, query)
+    if isinstance(meta.value, Refused):
+        raise to_error(meta.value, index_headers(meta))
+    if meta.value is None or (isinstance(meta.value, Token) and meta.value.is_expired(now_ms())):
+        raise missing.error(headers=index_headers(meta) if missing.text else ())
+    return meta
+
+
+async def answer_one(
+    request: ApiRequest, query: Query, show: Callable[[Any], T], missing: Refusal = NOT_FOUND
+) -> ReadResponse[T]:
+    meta = await find_one(request, query, missing)
+    return read_response(request, query, meta, show(meta.value))

@@ -1,0 +1,141 @@
+"""`/v1/acl/policy` and `/v1/acl/role`. Each write goes to the primary datacenter."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
+from registry.http.acl.views import (
+    ListedPolicyObject,
+    PolicyObject,
+    RoleObject,
+    listed_policy_view,
+    policy_view,
+    role_view,
+)
+from registry.http.api import ApiRequest, ReadResponse
+from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.params import KNOWN_DATACENTER, READ
+from registry.http.reads import answer
+from registry.http.shapes.body_readers import fields_of, read_body, text
+from registry.http.targets import write
+from registry.state.acl.policies import (
+    DeletePolicy,
+    DeleteRole,
+    GetPolicy,
+    GetRole,
+    ListPolicies,
+    ListRoles,
+    SetPolicy,
+    SetRole,
+)
+from registry.values.acl import AclLink, AclRole, Policy
+
+routes = AclRoutes()
+
+BY_POLICY: Final = Parameter("policy", "List only those that link the policy with this id.")
+INVALID_LINKS: Final = rejections("No such …", "Service identity …", "Node identity …")
+
+_POLICY_ID: Final = argument("id", "The id of the policy.", "Bad request: Missing policy ID")
+_POLICY_NAME: Final = argument("name", "The policy's name.", "Bad request: Missing policy Name")
+_ROLE_ID: Final = argument("id", "The id of the role.", "Bad request: Missing role ID")
+_ROLE_NAME: Final = argument("name", "The role's name.", "Bad request: Missing role Name")
+
+_BAD_POLICY: Final = Refusal(400, "Bad request: Policy decoding failed: …")
+_BAD_ROLE: Final = Refusal(400, "Bad request: Role decoding failed: …")
+_ID_GIVEN: Final = Refusal(400, "Bad request: Cannot specify the ID when creating a new policy")
+_OTHER_ID: Final = Refusal(400, "Bad request: … ID in URL and payload do not match")
+_BUILTIN: Final = Refusal(500, "… the builtin global-management policy…")
+_NO_ROLE: Final = Refusal(404)
+
+# Clients send back what they have read. The hash and the indexes are ignored.
+_POLICY_FIELDS: Final = fields_of(Policy, hash=text)
+_ROLE_FIELDS: Final = fields_of(AclRole, hash=text)
+
+_SET: Final = (KNOWN_DATACENTER, _OTHER_ID, *rejections("Invalid …", "cannot find …"))
+_SET_POLICY: Final = (
+    *_SET,
+    object_body(_POLICY_FIELDS, _BAD_POLICY),
+    Refusal(500, "Failed to parse ACL rules: …"),
+    _ID_GIVEN,
+)
+_SET_ROLE: Final = (*_SET, object_body(_ROLE_FIELDS, _BAD_ROLE), *INVALID_LINKS)
+
+
+@routes.put("/v1/acl/policy", *_SET_POLICY, summary="Create a policy")
+@routes.put("/v1/acl/policy/", _POLICY_ID, *_SET_POLICY, _BUILTIN)
+async def set_policy(request: ApiRequest) -> PolicyObject:
+    """Replace a policy."""
+    given = await read_body(request, _POLICY_FIELDS, "ACLPolicy", _BAD_POLICY)
+    policy_id = _POLICY_ID.text_of(request)
+    if given.get("id", "") not in ("", policy_id):
+        raise _OTHER_ID.error("Policy") if policy_id else _ID_GIVEN.error()
+    policy = msgspec.convert({**given, "id": policy_id}, Policy)
+    return policy_view(await write(request, SetPolicy(policy=policy)))
+
+
+@routes.get("/v1/acl/policy/", _POLICY_ID, *READ, NOT_FOUND, NO_UUID)
+async def get_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
+    """Return a policy."""
+    return await answer_one(request, GetPolicy(link=AclLink(_POLICY_ID.of(request))), policy_view)
+
+
+@routes.get("/v1/acl/policy/name/", _POLICY_NAME, *READ, NOT_FOUND)
+async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
+    """Return the policy with a name."""
+    query = GetPolicy(link=AclLink(name=_POLICY_NAME.of(request)))
+    return await answer_one(request, query, policy_view)
+
+
+@routes.get("/v1/acl/policies", *READ)
+async def list_policies(request: ApiRequest) -> ReadResponse[list[ListedPolicyObject]]:
+    """List the policies, without their rules."""
+    return await answer(request, ListPolicies(), listed_policy_view)
+
+
+@routes.delete("/v1/acl/policy/", _POLICY_ID, KNOWN_DATACENTER, NO_UUID, _BUILTIN)
+async def delete_policy(request: ApiRequest) -> bool:
+    """Delete a policy."""
+    await write(request, DeletePolicy(id=_POLICY_ID.of(request)))
+    return True
+
+
+@routes.put("/v1/acl/role", *_SET_ROLE, summary="Create a role")
+@routes.put("/v1/acl/role/", _ROLE_ID, *_SET_ROLE)
+async def set_role(request: ApiRequest) -> RoleObject:
+    """Replace a role."""
+    given = await read_body(request, _ROLE_FIELDS, "ACLRole", _BAD_ROLE)
+    role_id = _ROLE_ID.text_of(request)
+    if given.get("id", "") not in ("", role_id):
+        raise _OTHER_ID.error("Role")
+    role = msgspec.convert({**given, "id": role_id}, AclRole)
+    return role_view(await write(request, SetRole(role=role)))
+
+
+@routes.get("/v1/acl/role/", _ROLE_ID, *READ, _NO_ROLE, NO_UUID)
+async def get_role(request: ApiRequest) -> ReadResponse[RoleObject]:
+    """Return a role."""
+    query = GetRole(link=AclLink(_ROLE_ID.of(request)))
+    return await answer_one(request, query, role_view, _NO_ROLE)
+
+
+@routes.get("/v1/acl/role/name/", _ROLE_NAME, *READ, _NO_ROLE)
+async def get_named_role(request: ApiRequest) -> ReadResponse[RoleObject]:
+    """Return the role with a name."""
+    query = GetRole(link=AclLink(name=_ROLE_NAME.of(request)))
+    return await answer_one(request, query, role_view, _NO_ROLE)
+
+
+@routes.get("/v1/acl/roles", *READ, BY_POLICY)
+async def list_roles(request: ApiRequest) -> ReadResponse[list[RoleObject]]:
+    """List the roles."""
+    return await answer(request, ListRoles(policy=BY_POLICY.of(request)), role_view)
+
+
+@routes.delete("/v1/acl/role/", _ROLE_ID, KNOWN_DATACENTER, NO_UUID)
+async def delete_role(request: ApiRequest) -> bool:
+    """Delete a role."""
+    await write(request, DeleteRole(id=_ROLE_ID.of(request)))
+    return True

@@ -1,0 +1,131 @@
+"""`/v1/acl/token`: creates, reads, changes, clones, lists and deletes tokens."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+import msgspec
+
+from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, now_ms, object_body
+from registry.http.acl.policies import BY_POLICY, INVALID_LINKS
+from registry.http.acl.views import NO_TIME, TokenObject, listed_token_view, token_view
+from registry.http.api import ApiRequest, ReadResponse
+from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
+from registry.http.reads import answer
+from registry.http.shapes.body_readers import (
+    BodyError,
+    duration,
+    fields_of,
+    read_body,
+    reader,
+    text,
+)
+from registry.http.targets import in_datacenter, write
+from registry.state.acl.tokens import (
+    CloneToken,
+    CreateToken,
+    DeleteToken,
+    GetToken,
+    ListTokens,
+    UpdateToken,
+)
+from registry.values.acl import Token
+
+routes = AclRoutes()
+
+ACCESSOR: Final = argument("accessor", "The token's accessor.", "Bad request: Missing token ID")
+_BY_ROLE: Final = Parameter("role", "List only those that link the role with this id.")
+_BY_METHOD: Final = Parameter("authmethod", "List only those that this auth method made.")
+_CLONE: Final = "/clone"
+
+_BAD_BODY: Final = Refusal(400, "Bad request: Token decoding failed: …")
+_OTHER_ID: Final = Refusal(400, "Bad request: Token Accessor ID in URL and payload do not match")
+_INVALID: Final = rejections(
+    "Invalid Token: …",
+    "Failed acl token lookup by accessor: …",
+    "…Expiration…",
+    "AuthMethod field is disallowed outside of Login",
+    "Rules cannot be specified for this token",
+    "Local tokens are disabled…",
+    "Changing a tokens SecretID is not permitted",
+    "cannot toggle local mode of …",
+    "Cannot …",
+)
+_UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing or an invalid UUID")
+
+
+@reader(type="string", format="date-time")
+def _time_ms(value: Any, path: str) -> int:
+    if text(value, path) == NO_TIME:
+        return 0
+    try:
+        since = datetime.fromisoformat(value) - datetime.fromtimestamp(0, UTC)
+    except (ValueError, TypeError):  # the second for a time without a zone
+        raise BodyError(f"{path} must be a time such as 2030-01-31T12:00:00Z") from None
+    return max(1, since // timedelta(milliseconds=1))  # 0 would mean "never"
+
+
+# Clients send back what they have read. The hash, the creation time and the indexes are ignored.
+_FIELDS: Final = fields_of(
+    Token,
+    "expires_ms",
+    "created_ms",
+    "legacy_type",
+    expiration_time=_time_ms,
+    expiration_ttl=duration,
+    create_time=text,
+    hash=text,
+)
+_SET: Final = (
+    KNOWN_DATACENTER,
+    object_body(_FIELDS, _BAD_BODY),
+    NO_PATH,
+    *_INVALID,
+    *INVALID_LINKS,
+)
+
+
+@routes.put("/v1/acl/token", *_SET, summary="Create a token")
+@routes.put("/v1/acl/token/", ACCESSOR, *_SET, _OTHER_ID)
+@routes.put("/v1/acl/token/", ACCESSOR, _CLONE, *_SET, NOT_FOUND, summary="Clone a token")
+async def set_token(request: ApiRequest) -> TokenObject:
+    """Replace the description and the rights of a token."""
+    given = await read_body(request, _FIELDS, "ACLToken", _BAD_BODY)
+    token = msgspec.convert({**given, "expires_ms": given.get("expiration_time", 0)}, Token)
+    if token.local:  # only a global token may ignore an unknown datacenter
+        request = in_datacenter(request, KNOWN_DATACENTER.of(request))
+    command = _command(ACCESSOR.text_of(request), token, given.get("expiration_ttl", 0))
+    return token_view(await write(request, command))
+
+
+def _command(path: str, token: Token, ttl_ns: int) -> CreateToken | CloneToken | UpdateToken:
+    if not path:
+        return CreateToken(token=token, ttl_ns=ttl_ns)
+    if path.endswith(_CLONE):
+        return CloneToken(accessor=path.removesuffix(_CLONE), description=token.description)
+    if token.accessor_id not in ("", path):
+        raise _OTHER_ID.error()
+    return UpdateToken(token=msgspec.structs.replace(token, accessor_id=path), ttl_ns=ttl_ns)
+
+
+@routes.get("/v1/acl/token/", ACCESSOR, *READ, NOT_FOUND, NO_UUID)
+async def get_token(request: ApiRequest) -> ReadResponse[TokenObject]:
+    """Return a token. Only acl write shows its secret."""
+    return await answer_one(request, GetToken(accessor=ACCESSOR.of(request)), token_view)
+
+
+@routes.get("/v1/acl/tokens", *READ, BY_POLICY, _BY_ROLE, _BY_METHOD)
+async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
+    """List the tokens, without their secrets."""
+    policy, role, method = (each.of(request) for each in (BY_POLICY, _BY_ROLE, _BY_METHOD))
+    query = ListTokens(at_ms=now_ms(), policy=policy, role=role, auth_method=method)
+    return await answer(request, query, listed_token_view)
+
+
+@routes.delete("/v1/acl/token/", ACCESSOR, DATACENTER, *_UNDELETABLE)
+async def delete_token(request: ApiRequest) -> bool:
+    """Delete a token."""
+    await write(request, DeleteToken(accessor=ACCESSOR.of(request)))
+    return True

@@ -1,0 +1,1 @@
+"""The replicated state of access control. Start at `tables`; `grants` turns it into rights."""

@@ -1,0 +1,117 @@
+"""Turns a token into its rule texts, and these into rights."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from registry.acl.rights import Rights
+from registry.acl.rules import NAMED, UNNAMED, AclRule, parse_rules
+from registry.errors import InvalidRules
+from registry.state.acl.tables import POLICIES, ROLES, AclQuery, acl_index, token_with_secret
+from registry.state.acl.tables import RIGHTS_TOPIC as RIGHTS_TOPIC
+from registry.storage.store import Reader
+from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
+
+#: The rules of the policy global-management.
+MANAGEMENT_RULES: Final = "\n".join(
+    [
+        *(f'{resource} = "write"' for resource in UNNAMED),
+        'key_prefix "" { policy = "write" secrets = "read" }',
+        'service_prefix "" { policy = "write" intentions = "write" }',
+        *(
+            AclRule(each, "", True, "write").text
+            for each in NAMED
+            if each not in ("key", "service")
+        ),
+    ]
+)
+
+
+class RuleText(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The rules of one policy or identity."""
+
+    name: str
+    rules: str
+    datacenters: tuple[str, ...] = ()  # where the rules count; empty = everywhere
+    legacy: bool = False
+
+
+class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
+    """All that decides the rights of a token. It has no secret."""
+
+    accessor: str
+    expires_ms: int = 0  # 0 = never
+    texts: tuple[RuleText, ...] = ()
+    local: bool = False
+    has_roles: bool = False
+
+    def is_expired(self, now_ms: float) -> bool:
+        return 0 < self.expires_ms <= now_ms
+
+
+def grant_of(reader: Reader, secret: str) -> Grant | None:
+    """The grant of a secret, or None if it is unknown. "" is the anonymous token.
+
+    The state has no clock, so the caller checks `Grant.is_expired`.
+    """
+    secret = secret or ANONYMOUS_SECRET
+    if (token := token_with_secret(reader, secret)) is not None:
+        return grant_of_token(reader, token)
+    return Grant(ANONYMOUS_ACCESSOR) if secret == ANONYMOUS_SECRET else None
+
+
+def grant_of_token(reader: Reader, token: Token) -> Grant:
+    holders: list[Token | AclRole] = [token, *ROLES.linked(reader, token.roles)]
+    texts = [text for holder in holders for text in _texts_of(reader, holder)]
+    if token.rules and token.legacy_type == "client":
+        texts.append(RuleText("legacy token", token.rules, legacy=True))
+    distinct = tuple(dict.fromkeys(texts))
+    return Grant(token.accessor_id, token.expires_ms, distinct, token.local, bool(token.roles))
+
+
+def rights_of(grant: Grant, default_policy: str, datacenter: str) -> Rights:
+    """The rights that a grant gives in a datacenter."""
+    rules: list[AclRule] = []
+    try:
+        for text in grant.texts:
+            if not text.datacenters or datacenter in map(str.lower, text.datacenters):
+                rules += parse_rules(text.rules, text.name, legacy=text.legacy)
+    except InvalidRules:
+        # Another version has stored the text. It may deny something, so nothing is allowed.
+        return Rights(accessor=grant.accessor)
+    return Rights(rules, default_policy, grant.accessor)
+
+
+def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:
+    for policy in POLICIES.linked(reader, holder.policies):
+        yield RuleText(policy.name, policy.rules, policy.datacenters)
+    for service in holder.service_identities:
+        name = service.service_name
+        rules = _identity_rules("service", (name, f"{name}-sidecar-proxy"), ("service", "node"))
+        yield RuleText(f"service identity {name}", rules, service.datacenters)
+    for node in holder.node_identities:
+        rules = _identity_rules("node", (node.node_name,), ("service",))
+        yield RuleText(f"node identity {node.node_name}", rules, (node.datacenter,))
+
+
+def _identity_rules(resource: str, written: tuple[str, ...], readable: tuple[str, ...]) -> str:
+    rules = [AclRule(resource, name, False, "write") for name in written]
+    rules += [AclRule(each, "", True, "read") for each in readable]
+    return "\n".join(rule.text for rule in rules)
+
+
+class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
+    """The grant of a secret, or None."""
+
+    ignores_token = True
+
+    secret: str
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        """The secret in the query is the proof."""
+
+    def run(self, reader: Reader) -> tuple[int, Grant | None]:
+        return acl_index(reader), grant_of(reader, self.secret)

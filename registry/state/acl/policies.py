@@ -1,0 +1,150 @@
+"""The commands and queries of policies and roles."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Generator
+from typing import Self
+
+from msgspec.structs import replace
+
+from registry.acl.rules import rules_error
+from registry.state.acl.tables import POLICIES, ROLES, RULES_INDEX, AclQuery, GlobalCommand
+from registry.state.acl.validation import (
+    identities_error,
+    links_error,
+    lookup_error,
+    naming_error,
+    with_merged_identities,
+)
+from registry.state.base import Listing, Refused, Transaction, max_index
+from registry.storage.store import Reader
+from registry.values.acl import MANAGEMENT_POLICY_ID, AclLink, AclRole, Policy
+
+_BUILTIN = "the builtin global-management policy"
+
+
+class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
+    """Replace a policy, or create one if it has no id."""
+
+    policy: Policy
+    new_id: str = ""
+
+    def stamped(self, now_ms: int) -> Self:
+        return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
+
+    def apply(self, tx: Transaction) -> Policy | Refused:
+        policy = replace(self.policy, id=self.policy.id.lower() or self.new_id)
+        error = (
+            naming_error(tx, POLICIES, policy, is_new=not self.policy.id)
+            or _builtin_error(tx, policy)
+            or rules_error(policy.rules)
+        )
+        return Refused(error) if error else POLICIES.save(tx, policy)
+
+
+def _builtin_error(reader: Reader, policy: Policy) -> str | None:
+    if policy.id == MANAGEMENT_POLICY_ID and (known := POLICIES.get(reader, policy.id)):
+        if policy.datacenters:
+            return f"Changing the Datacenters of {_BUILTIN} is not permitted"
+        if policy.rules != known.rules:
+            return f"Changing the Rules for {_BUILTIN} is not permitted"
+    return None
+
+
+class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=True):
+    """Delete a policy, if it exists."""
+
+    id: str
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        if error := lookup_error("policy", self.id):
+            return Refused(error)
+        if self.id == MANAGEMENT_POLICY_ID:
+            return Refused(f"Delete operation not permitted on {_BUILTIN}")
+        POLICIES.remove(tx, self.id)
+        return None
+
+
+class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
+    """The policy with an id or a name, or None."""
+
+    link: AclLink
+
+    def run(self, reader: Reader) -> tuple[int, Policy | Refused | None]:
+        error = self.link.id and lookup_error("policy", self.link.id)
+        found = Refused(error) if error else POLICIES.find(reader, self.link)
+        return max_index(reader, RULES_INDEX), found
+
+
+class ListPolicies(AclQuery, Listing, tag="acl-policies", frozen=True, kw_only=True):
+    """All policies."""
+
+    def rows(self, reader: Reader) -> Generator[Policy, None, int]:
+        yield from POLICIES.scan(reader)
+        return max_index(reader, RULES_INDEX)
+
+
+class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
+    """Replace a role, or create one if it has no id."""
+
+    role: AclRole
+    new_id: str = ""
+
+    def stamped(self, now_ms: int) -> Self:
+        return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
+
+    def apply(self, tx: Transaction) -> AclRole | Refused:
+        role = replace(self.role, id=self.role.id.lower() or self.new_id)
+        unknown = [link.id for link in role.policies if link.id and not POLICIES.find(tx, link)]
+        error = (
+            naming_error(tx, ROLES, role, is_new=not self.role.id)
+            or (f"No such policy with ID: {unknown[0]}" if unknown else None)
+            or links_error(tx, POLICIES, role.policies)
+            or identities_error(role)
+        )
+        if error:
+            return Refused(error)
+        return ROLES.save(tx, _with_current_links(tx, with_merged_identities(role)))
+
+
+class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True):
+    """Delete a role, if it exists."""
+
+    id: str
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        if error := lookup_error("role", self.id):
+            return Refused(error)
+        ROLES.remove(tx, self.id)
+        return None
+
+
+class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
+    """The role with an id or a name, or None."""
+
+    link: AclLink
+
+    def run(self, reader: Reader) -> tuple[int, AclRole | Refused | None]:
+        index = max_index(reader, RULES_INDEX)
+        if self.link.id and (error := lookup_error("role", self.link.id)):
+            return index, Refused(error)
+        role = ROLES.find(reader, self.link)
+        return index, role and _with_current_links(reader, role)
+
+
+class ListRoles(AclQuery, Listing, tag="acl-roles", frozen=True, kw_only=True):
+    """All roles, or those that link the policy with an id."""
+
+    policy: str = ""
+
+    def rows(self, reader: Reader) -> Generator[AclRole, None, int]:
+        for stored in ROLES.scan(reader):
+            role = _with_current_links(reader, stored)
+            if self.policy.lower() in ("", *(link.id for link in role.policies)):
+                yield role
+        return max_index(reader, RULES_INDEX)
+
+
+def _with_current_links(reader: Reader, role: AclRole) -> AclRole:
+    return replace(role, policies=POLICIES.current(reader, role.policies))

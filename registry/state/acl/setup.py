@@ -1,0 +1,96 @@
+"""The first objects of a cluster: global-management, the anonymous token and a management token."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.state.acl.grants import MANAGEMENT_RULES
+from registry.state.acl.tables import (
+    POLICIES,
+    AclDuty,
+    TokenMaker,
+    find_token,
+    save_token,
+    token_with_secret,
+    with_current_links,
+)
+from registry.state.base import Refused, Transaction, max_index
+from registry.storage.store import Reader
+from registry.values.acl import (
+    ANONYMOUS_ACCESSOR,
+    ANONYMOUS_SECRET,
+    MANAGEMENT_POLICY_ID,
+    MANAGEMENT_POLICY_NAME,
+    AclLink,
+    Policy,
+    Token,
+)
+
+MANAGEMENT_LINKS: Final = (AclLink(MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME),)
+
+_BOOTSTRAP_INDEX: Final = "acl-bootstrap"
+_MANAGEMENT: Final = Policy(
+    id=MANAGEMENT_POLICY_ID,
+    name=MANAGEMENT_POLICY_NAME,
+    description="Builtin Policy that grants unlimited access",
+    rules=MANAGEMENT_RULES,
+)
+_ANONYMOUS: Final = Token(
+    accessor_id=ANONYMOUS_ACCESSOR, secret_id=ANONYMOUS_SECRET, description="Anonymous Token"
+)
+
+
+def bootstrap_index(reader: Reader) -> int:
+    """The index of the last bootstrap, or 0 if a bootstrap is still allowed."""
+    return max_index(reader, _BOOTSTRAP_INDEX)
+
+
+class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
+    """Create the built-in objects that are missing. A master token counts as the bootstrap."""
+
+    master_secret: str = ""
+
+    def is_needed(self, reader: Reader) -> bool:
+        if self.master_secret and not bootstrap_index(reader):
+            return True
+        secrets = (ANONYMOUS_SECRET, self.master_secret)
+        return any(token_with_secret(reader, secret) is None for secret in secrets if secret)
+
+    def apply(self, tx: Transaction) -> None:
+        if POLICIES.get(tx, MANAGEMENT_POLICY_ID) is None:
+            POLICIES.save(tx, _MANAGEMENT)
+        if find_token(tx, ANONYMOUS_ACCESSOR) is None:
+            save_token(tx, self.completed(_ANONYMOUS))
+        if secret := self.master_secret:
+            if token_with_secret(tx, secret) is None:
+                master = Token(
+                    secret_id=secret, description="Master Token", policies=MANAGEMENT_LINKS
+                )
+                save_token(tx, self.completed(master))
+            if not bootstrap_index(tx):
+                tx.mark_changed(_BOOTSTRAP_INDEX)
+
+
+class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):
+    """Create a management token, once. `reset_index` is from the reset file of the leader."""
+
+    reset_index: int = 0
+
+    def refusal(self, reader: Reader) -> Refused | None:
+        index = bootstrap_index(reader)
+        if index in (0, self.reset_index):
+            return None
+        if self.reset_index:
+            return Refused(
+                f"Invalid bootstrap reset index (specified {self.reset_index}, "
+                f"reset index: {index})"
+            )
+        reason = f"Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
+        return Refused(reason, "forbidden")
+
+    def apply(self, tx: Transaction) -> Token | Refused:
+        if refused := self.refusal(tx):
+            return refused
+        tx.mark_changed(_BOOTSTRAP_INDEX)
+        token = Token(description="Bootstrap Token (Global Management)", policies=MANAGEMENT_LINKS)
+        return save_token(tx, with_current_links(tx, self.completed(token)))

@@ -1,0 +1,217 @@
+"""The tables of tokens, policies and roles, and the base classes of their commands and queries.
+
+    acl-tokens     accessor -> Token
+    acl-secrets    SHA-256 of the secret -> accessor
+    acl-expiry     time, accessor -> accessor
+    acl-policies   id -> Policy       acl-policies-names   name -> id
+    acl-roles      id -> AclRole      acl-roles-names      name -> id
+
+Ids and names are in lower case in keys. No key contains a secret, so neither an error about a row
+nor the time of a lookup can show one. The change journal follows none of these tables.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import uuid
+from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
+from registry.errors import PermissionDenied
+from registry.state.base import Command, Query, Transaction, max_index
+from registry.state.tables import Table
+from registry.state.topics import table_topic
+from registry.storage.store import Reader
+from registry.values.acl import AclLink, AclRole, Policy, Token
+
+#: Touched by each change of a token, policy or role.
+RIGHTS_TOPIC: Final = table_topic("acl")
+
+#: The named indexes of policies and roles, of global tokens, and of local tokens.
+RULES_INDEX: Final = "acl-rules"
+TOKENS_INDEX: Final = "acl-tokens"
+_LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
+
+_Named = TypeVar("_Named", Policy, AclRole)
+
+
+class AclCommand(Command, frozen=True, kw_only=True):
+    """A change of access control. It needs acl write."""
+
+    level: ClassVar[int] = 4
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.validate("acl", "", "write")
+
+    def is_global(self, reader: Reader) -> bool:
+        """Whether another datacenter must send the command to the primary datacenter."""
+        return False
+
+
+class GlobalCommand(AclCommand, frozen=True, kw_only=True):
+    """A change that only the primary datacenter makes."""
+
+    def is_global(self, reader: Reader) -> bool:
+        return True
+
+
+class TokenMaker(AclCommand, frozen=True, kw_only=True):
+    """A command that may create a token. The leader chooses the ids."""
+
+    new_accessor: str = ""
+    new_secret: str = ""
+
+    def stamped(self, now_ms: int) -> Self:
+        accessor, secret = str(uuid.uuid4()), str(uuid.uuid4())
+        return replace(self, now_ms=now_ms, new_accessor=accessor, new_secret=secret)
+
+    def completed(self, token: Token) -> Token:
+        """The new token with its creation time, and with the ids that it lacks."""
+        accessor = token.accessor_id or self.new_accessor
+        secret = token.secret_id or self.new_secret
+        return replace(token, accessor_id=accessor, secret_id=secret, created_ms=self.now_ms)
+
+
+class AclDuty(AclCommand, frozen=True, kw_only=True):
+    """A command that only the leader itself proposes. No token allows it."""
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        raise PermissionDenied
+
+
+class AclQuery(Query, frozen=True, kw_only=True):
+    """A read of access control. It needs acl read."""
+
+    waits_for = (RIGHTS_TOPIC,)
+    #: Whether a datacenter without token replication must ask the primary datacenter.
+    reads_tokens: ClassVar[bool] = False
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.validate("acl", "", "read")
+
+    def visible(self, rights: Rights, value: Any) -> Any:
+        return value
+
+
+class _Pointer(msgspec.Struct, frozen=True, array_like=True):
+    id: str
+
+
+class NamedTable(Table[_Named], Generic[_Named]):
+    """Policies or roles, by id and by name."""
+
+    __slots__ = ("names", "noun")
+
+    def __init__(self, name: str, record: type[_Named], noun: str) -> None:
+        super().__init__(name, record)
+        self.names = Table(f"{name}-names", _Pointer)
+        self.noun = noun
+
+    def named(self, reader: Reader, name: str) -> _Named | None:
+        pointer = self.names.get(reader, name.lower())
+        return None if pointer is None else self.get(reader, pointer.id)
+
+    def find(self, reader: Reader, link: AclLink) -> _Named | None:
+        """The record with the link's id, or with its name if the link has no id."""
+        return self.get(reader, link.id.lower()) if link.id else self.named(reader, link.name)
+
+    def linked(self, reader: Reader, links: tuple[AclLink, ...]) -> list[_Named]:
+        """The linked records that exist, each once."""
+        found = (self.find(reader, link) for link in links)
+        return list({each.id: each for each in found if each is not None}.values())
+
+    def current(self, reader: Reader, links: tuple[AclLink, ...]) -> tuple[AclLink, ...]:
+        """The links with ids and current names, without those to deleted records."""
+        return tuple(AclLink(each.id, each.name) for each in self.linked(reader, links))
+
+    def save(self, tx: Transaction, record: _Named) -> _Named:
+        record = tx.with_indexes(record, self.remove(tx, record.id))
+        self.put(tx, record, record.id)
+        self.names.put(tx, _Pointer(record.id), record.name.lower())
+        tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC)
+        return record
+
+    def remove(self, tx: Transaction, record_id: str) -> _Named | None:
+        """Delete a record and return it. Links to it stay stored, but are never shown or used."""
+        known = self.get(tx, record_id.lower())
+        if known is not None:
+            self.delete(tx, known.id)
+            # Replication may already have given the name to another record.
+            if self.names.get(tx, known.name.lower()) == _Pointer(known.id):
+                self.names.delete(tx, known.name.lower())
+            tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC)
+        return known
+
+
+POLICIES: Final = NamedTable("acl-policies", Policy, "policy")
+ROLES: Final = NamedTable("acl-roles", AclRole, "role")
+TOKENS: Final = Table("acl-tokens", Token)
+_SECRETS: Final = Table("acl-secrets", _Pointer)
+_EXPIRY: Final = Table("acl-expiry", _Pointer)
+# A restore finds the tables among the names of this module.
+_POLICY_NAMES, _ROLE_NAMES = POLICIES.names, ROLES.names
+
+
+def acl_index(reader: Reader) -> int:
+    """The index of the last change of any token, policy or role."""
+    return max_index(reader, RULES_INDEX, TOKENS_INDEX, _LOCAL_TOKENS_INDEX)
+
+
+def find_token(reader: Reader, accessor: str) -> Token | None:
+    return TOKENS.get(reader, accessor.lower())
+
+
+def token_with_secret(reader: Reader, secret: str) -> Token | None:
+    pointer = _SECRETS.get(reader, _secret_key(secret))
+    return None if pointer is None else find_token(reader, pointer.id)
+
+
+def first_to_expire(reader: Reader) -> Token | None:
+    pointer = next(_EXPIRY.scan(reader), None)
+    return None if pointer is None else find_token(reader, pointer.id)
+
+
+def save_token(tx: Transaction, token: Token) -> Token:
+    """Store a valid token, and return it with its indexes."""
+    token = tx.with_indexes(token, remove_token(tx, token.accessor_id))
+    pointer = _Pointer(token.accessor_id.lower())
+    TOKENS.put(tx, token, pointer.id)
+    _SECRETS.put(tx, pointer, _secret_key(token.secret_id))
+    if token.expires_ms:
+        _EXPIRY.put(tx, pointer, *_expiry_key(token))
+    tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
+    return token
+
+
+def remove_token(tx: Transaction, accessor: str) -> Token | None:
+    """Delete a token and return it, or None if it is missing."""
+    token = find_token(tx, accessor)
+    if token is not None:
+        TOKENS.delete(tx, accessor.lower())
+        _SECRETS.delete(tx, _secret_key(token.secret_id))
+        if token.expires_ms:
+            _EXPIRY.delete(tx, *_expiry_key(token))
+        tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
+    return token
+
+
+def with_current_links(reader: Reader, token: Token) -> Token:
+    policies = POLICIES.current(reader, token.policies)
+    return replace(token, policies=policies, roles=ROLES.current(reader, token.roles))
+
+
+def content_hash(record: Token | Policy | AclRole) -> bytes:
+    """A hash of a record that is the same in each datacenter. It covers a token's secret."""
+    content = replace(record, create_index=0, modify_index=0)
+    return hashlib.sha256(msgspec.msgpack.encode(content)).digest()
+
+
+def _secret_key(secret: str) -> str:
+    return hashlib.sha256(secret.encode("utf-8", "surrogatepass")).hexdigest()
+
+
+def _expiry_key(token: Token) -> tuple[str, str]:
+    return f"{token.expires_ms:020}", token.accessor_id.lower()

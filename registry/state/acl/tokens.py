@@ -1,0 +1,268 @@
+"""The commands and queries of tokens.
+
+Queries have no clock. They return an expired token until the leader has deleted it, so the caller
+checks `Token.is_expired`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
+from registry.errors import Rejected
+from registry.state.acl.tables import (
+    POLICIES,
+    ROLES,
+    TOKENS,
+    AclCommand,
+    AclDuty,
+    AclQuery,
+    TokenMaker,
+    acl_index,
+    find_token,
+    first_to_expire,
+    remove_token,
+    save_token,
+    token_with_secret,
+    with_current_links,
+)
+from registry.state.acl.validation import (
+    identities_error,
+    links_error,
+    lookup_error,
+    with_merged_identities,
+)
+from registry.state.base import Listing, Refused, Transaction
+from registry.storage.store import Reader
+from registry.values.acl import ANONYMOUS_ACCESSOR, Token
+from registry.values.durations import HOUR, MILLISECOND, SECOND, format_duration
+from registry.values.quote import quote
+from registry.values.uuids import strict_uuid_error
+
+LIFETIME_NS_MIN: Final = 60 * SECOND
+LIFETIME_NS_MAX: Final = 24 * HOUR
+
+#: Shown in place of a secret.
+HIDDEN: Final = "<hidden>"
+RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
+
+#: Expired tokens that one command deletes. This takes a few milliseconds.
+_REAPED_MAX: Final = 64
+
+
+class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True):
+    """Create a token. The leader chooses the ids that it lacks."""
+
+    token: Token
+    ttl_ns: int = 0
+
+    def is_global(self, reader: Reader) -> bool:
+        return not self.token.local
+
+    def apply(self, tx: Transaction) -> Token | Refused:
+        token = self.completed(self.token)
+        if error := _ids_error(tx, token) or self._expiry_error():
+            return Refused(error)
+        if token.auth_method:
+            return Refused("AuthMethod field is disallowed outside of Login")
+        if self.ttl_ns:
+            token = replace(token, expires_ms=self.now_ms + self.ttl_ns // MILLISECOND)
+        return _save_valid(tx, token)
+
+    def _expiry_error(self) -> str | None:
+        expires_ms = self.token.expires_ms
+        if self.ttl_ns < 0:
+            return f"Token Expiration TTL '{format_duration(self.ttl_ns)}' should be > 0"
+        if self.ttl_ns and expires_ms:
+            return "Token Expiration TTL and Expiration Time cannot both be set"
+        left_ns = self.ttl_ns or (expires_ms - self.now_ms) * MILLISECOND
+        if not (self.ttl_ns or expires_ms) or LIFETIME_NS_MIN <= left_ns <= LIFETIME_NS_MAX:
+            return None
+        if left_ns < 0:
+            return "ExpirationTime cannot be before CreateTime"
+        is_short = left_ns < LIFETIME_NS_MIN
+        side, limit_ns = ("less", LIFETIME_NS_MIN) if is_short else ("more", LIFETIME_NS_MAX)
+        return (
+            f"ExpirationTime cannot be {side} than {format_duration(limit_ns)} in the future "
+            f"(was {format_duration(left_ns)})"
+        )
+
+
+def _accessor_error(accessor: str) -> str | None:
+    error = lookup_error("token", accessor)
+    return error and f"Failed acl token lookup by accessor: {error}"
+
+
+def _ids_error(reader: Reader, token: Token) -> str | None:
+    if error := _accessor_error(token.accessor_id):
+        return error
+    for field, value in (("AccessorID", token.accessor_id), ("SecretID", token.secret_id)):
+        if strict_uuid_error(value):
+            return f"Invalid Token: {field} is not a valid UUID"
+        if find_token(reader, value) or token_with_secret(reader, value):
+            return f"Invalid Token: {field} is already in use"
+        if value.startswith(RESERVED_PREFIX):
+            return f'Invalid Token: UUIDs with the prefix "{RESERVED_PREFIX}" are reserved'
+    if token.accessor_id.lower() == token.secret_id.lower():
+        return "Invalid Token: SecretID must differ from AccessorID, which appears in logs"
+    return None
+
+
+def _save_valid(tx: Transaction, token: Token) -> Token | Refused:
+    error = (
+        links_error(tx, POLICIES, token.policies)
+        or links_error(tx, ROLES, token.roles)
+        or identities_error(token)
+    )
+    if error:
+        return Refused(error)
+    if token.rules or token.legacy_type:
+        return Refused("Rules cannot be specified for this token")
+    return save_token(tx, with_current_links(tx, with_merged_identities(token)))
+
+
+def _is_local(reader: Reader, accessor: str) -> bool:
+    token = find_token(reader, accessor)
+    return token is not None and token.local
+
+
+class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True):
+    """Replace the description and the rights of a token. A legacy token loses its rules."""
+
+    token: Token
+    ttl_ns: int = 0
+
+    def is_global(self, reader: Reader) -> bool:
+        return not (self.token.local or _is_local(reader, self.token.accessor_id))
+
+    def apply(self, tx: Transaction) -> Token | Refused:
+        token, accessor = self.token, self.token.accessor_id
+        known = find_token(tx, accessor)
+        if known is None or known.is_expired(tx.now_ms):
+            return Refused(_accessor_error(accessor) or f"Cannot find token {quote(accessor)}")
+        if token.secret_id not in ("", known.secret_id):
+            return Refused("Changing a tokens SecretID is not permitted")
+        if token.local != known.local:
+            return Refused(f"cannot toggle local mode of {accessor}")
+        if token.auth_method not in ("", known.auth_method):
+            return Refused(f"Cannot change AuthMethod of {accessor}")
+        if self.ttl_ns or token.expires_ms not in (0, known.expires_ms):
+            return Refused(f"Cannot change expiration time of {accessor}")
+        fixed = ("accessor_id", "secret_id", "auth_method", "expires_ms", "created_ms")
+        return _save_valid(tx, replace(token, **{name: getattr(known, name) for name in fixed}))
+
+
+class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
+    """Create a token with the rights and the expiry of another."""
+
+    accessor: str
+    description: str = ""
+
+    def is_global(self, reader: Reader) -> bool:
+        return not _is_local(reader, self.accessor)
+
+    def apply(self, tx: Transaction) -> Token | Refused:
+        known = find_token(tx, self.accessor)
+        if known is None or known.is_expired(tx.now_ms):
+            return Refused("ACL not found", "forbidden")
+        if known.auth_method:
+            return Refused("Cannot clone a token created from an auth method")
+        if known.rules:
+            return Refused("Cannot clone a legacy ACL with this endpoint")
+        copy = replace(known, accessor_id="", secret_id="", legacy_type="")
+        copy = replace(copy, description=self.description or known.description)
+        return save_token(tx, with_current_links(tx, self.completed(copy)))
+
+
+class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True):
+    """Delete a token, if it exists."""
+
+    accessor: str
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        super().authorize(rights, reader)
+        if self.accessor.lower() == rights.accessor.lower():
+            raise Rejected("Deletion of the request's authorization token is not permitted")
+
+    def is_global(self, reader: Reader) -> bool:
+        return not _is_local(reader, self.accessor)
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        if strict_uuid_error(self.accessor):
+            return Refused("Accessor ID is missing or an invalid UUID")
+        if self.accessor == ANONYMOUS_ACCESSOR:
+            return Refused("Delete operation not permitted on the anonymous token")
+        remove_token(tx, self.accessor)
+        return None
+
+
+class ReapTokens(AclDuty, tag="acl-token-reap", frozen=True, kw_only=True):
+    """Delete some expired tokens, the oldest first."""
+
+    def apply(self, tx: Transaction) -> None:
+        for _ in range(_REAPED_MAX):
+            token = first_to_expire(tx)
+            if token is None or not token.is_expired(tx.now_ms):
+                return
+            remove_token(tx, token.accessor_id)
+
+
+class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
+    """The token with an accessor, or None. Only acl write shows its secret."""
+
+    reads_tokens = True
+
+    accessor: str
+
+    def visible(self, rights: Rights, value: Any) -> Any:
+        if isinstance(value, Token) and not rights.allows("acl", "", "write"):
+            return replace(value, secret_id=HIDDEN)
+        return value
+
+    def run(self, reader: Reader) -> tuple[int, Token | Refused | None]:
+        if error := lookup_error("token", self.accessor):
+            return acl_index(reader), Refused(error)
+        token = find_token(reader, self.accessor)
+        return acl_index(reader), token and with_current_links(reader, token)
+
+
+class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
+    """The token with a secret, or None."""
+
+    reads_tokens = True
+    ignores_token = True
+
+    secret: str
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        """The secret in the query is the proof."""
+
+    def run(self, reader: Reader) -> tuple[int, Token | None]:
+        token = token_with_secret(reader, self.secret)
+        return acl_index(reader), token and with_current_links(reader, token)
+
+
+class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
+    """The tokens that are valid at a time and match each filter that is set, without secrets."""
+
+    reads_tokens = True
+
+    at_ms: int = 0
+    policy: str = ""
+    role: str = ""
+    auth_method: str = ""
+
+    def rows(self, reader: Reader) -> Generator[Token, None, int]:
+        for stored in TOKENS.scan(reader):
+            token = with_current_links(reader, stored)
+            if (
+                self.policy.lower() in ("", *(link.id for link in token.policies))
+                and self.role.lower() in ("", *(link.id for link in token.roles))
+                and self.auth_method.lower() in ("", token.auth_method.lower())
+                and not token.is_expired(self.at_ms)
+            ):
+                yield replace(token, secret_id="")
+        return acl_index(reader)

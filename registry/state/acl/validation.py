@@ -1,0 +1,89 @@
+"""The checks that tokens, policies and roles share. The error texts are part of the API."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import astuple, replace
+
+from registry.state.acl.tables import NamedTable
+from registry.storage.store import Reader
+from registry.values.acl import AclLink, AclRole, Policy, ServiceIdentity, Token
+from registry.values.quote import quote
+from registry.values.uuids import loose_uuid_error
+
+_Holder = TypeVar("_Holder", Token, AclRole)
+
+_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
+_NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
+
+
+def lookup_error(noun: str, record_id: str) -> str | None:
+    error = loose_uuid_error(record_id)
+    return error and f"failed acl {noun} lookup: index error: {error}"
+
+
+def naming_error(
+    reader: Reader, table: NamedTable[Any], record: Policy | AclRole, *, is_new: bool
+) -> str | None:
+    """The error in the name or the id of a policy or role, or None."""
+    noun, title = table.noun, table.noun.title()
+    if not record.name:
+        return f"Invalid {title}: no Name is set"
+    if (
+        not re.fullmatch(r"[A-Za-z0-9_-]+", record.name)
+        or len(record.name) > _NAME_LENGTH_MAX[noun]
+    ):
+        return f"Invalid {title}: invalid Name. {_CHARACTERS}"
+    if not is_new and table.get(reader, record.id) is None:
+        return f"cannot find {noun} {record.id}"
+    other = table.named(reader, record.name)
+    if other is not None and other.id != record.id:
+        subject = f"{title} with Name" if is_new else f"{noun} with name"
+        return f"Invalid {title}: A {subject} {quote(record.name)} already exists"
+    return None
+
+
+def links_error(reader: Reader, table: NamedTable[Any], links: tuple[AclLink, ...]) -> str | None:
+    for link in links:
+        if table.find(reader, link) is None:
+            wanted = f"ID {quote(link.id)}" if link.id else f"name {quote(link.name)}"
+            return f"No such ACL {table.noun} with {wanted}"
+    return None
+
+
+def is_identity_name(name: str) -> bool:
+    return re.fullmatch(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?", name) is not None
+
+
+def identities_error(holder: Token | AclRole) -> str | None:
+    noun = "token" if isinstance(holder, Token) else "role"
+    for service in holder.service_identities:
+        subject = f"Service identity {quote(service.service_name)}"
+        if not service.service_name:
+            return f"Service identity is missing the service name field on this {noun}"
+        if service.datacenters and isinstance(holder, Token) and holder.local:
+            return f"{subject} cannot specify a list of datacenters on a local token"
+        if not is_identity_name(service.service_name):
+            return f"{subject} has an invalid name. {_CHARACTERS}"
+    for node in holder.node_identities:
+        if not node.node_name or not node.datacenter:
+            field = "datacenter" if node.node_name else "node name"
+            return f"Node identity is missing the {field} field on this {noun}"
+        if not is_identity_name(node.node_name):
+            return f"Node identity has an invalid name. {_CHARACTERS}"
+    return None
+
+
+def with_merged_identities(holder: _Holder) -> _Holder:
+    """The token or role with each identity once, in the order of the names."""
+    scopes: dict[str, list[tuple[str, ...]]] = {}
+    for service in holder.service_identities:
+        scopes.setdefault(service.service_name, []).append(service.datacenters)
+    services = tuple(
+        ServiceIdentity(name, tuple(sorted(set().union(*lists))) if all(lists) else ())
+        for name, lists in sorted(scopes.items())
+    )
+    nodes = tuple(sorted(set(holder.node_identities), key=astuple))
+    return replace(holder, service_identities=services, node_identities=nodes)
