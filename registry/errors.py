@@ -65,6 +65,14 @@ class TokenNotFound(PermissionDenied):
         super().__init__("ACL not found")
 
 
+class OperationsDenied(PermissionDenied):
+    """Operations of a transaction are not allowed. The decision is about the first of them."""
+
+    def __init__(self, positions: Sequence[int], decision: Decision | None) -> None:
+        self.positions = " ".join(map(str, positions))
+        super().__init__(decision=decision)
+
+
 class InvalidRules(Rejected):
     """A text of ACL rules cannot be used."""
 

@@ -17,6 +17,8 @@ import msgspec
 
 from registry.agent.facade import AgentFacade, Backend
 from registry.errors import RegistryError
+from registry.server.rpc.calls import FailoverCall
+from registry.state.access.prepared import HIDDEN_TOKEN
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.prepared import ExecuteQuery, Execution, RunQuery
 from registry.values.prepared_query import Failover
@@ -51,8 +53,14 @@ async def execute(agent: AgentFacade, query: ExecuteQuery, options: ReadOptions)
     for datacenter, backend in others.items():
         failovers += 1
         try:
-            elsewhere = msgspec.structs.replace(options, datacenter=datacenter)
-            ran = QueryResult(await backend.read(there, elsewhere), datacenter)
+            if definition.token == HIDDEN_TOKEN:
+                call = FailoverCall(query=query, datacenter=datacenter, mode=options.mode)
+                meta = msgspec.structs.replace(ran.meta, value=await agent.backend.ask(call))
+            else:
+                meta = await backend.read(
+                    there, msgspec.structs.replace(options, datacenter=datacenter)
+                )
+            ran = QueryResult(meta, datacenter)
         except RegistryError as problem:
             logger.warning(
                 "prepared query: no answer from failover datacenter:"

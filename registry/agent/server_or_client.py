@@ -31,6 +31,7 @@ from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import Pool
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import Hello
+from registry.server.access.gate import Gate
 from registry.server.change_feed import RowView
 from registry.server.members import server_of, servers_of
 from registry.server.reconcile import LocalServerFacts
@@ -304,12 +305,25 @@ def _make_server(
         sinks=plugins.change_sinks(),
         validators=plugins.kv_validators(),
         show=show_record,
+        gate=_gate(config, machine),
     )
     if config.acl.enabled:
         from registry.server.acl.duties import AclDuties
 
         server.duties.acl = AclDuties(server, config.acl.tokens.master)
     return server
+
+
+def _gate(config: AgentConfig, machine: StateMachine) -> Gate | None:
+    acl = config.acl
+    if not acl.enabled:
+        return None
+    return Gate(
+        machine,
+        datacenter=config.datacenter,
+        default_policy=acl.default_policy,
+        key_list_policy=acl.enable_key_list_policy,
+    )
 
 
 def network_settings(config: AgentConfig, node_id: str) -> NetworkSettings:

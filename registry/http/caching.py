@@ -94,6 +94,7 @@ class AnswerCache:
         `waited`: the read had to wait for a change, so no cache entry could have answered it.
         """
         now = self._clock()
+        question = (request.token, question)  # a HIT must not show what other tokens have asked
         fetched_s, asked_s = self._times.pop(question, (now, now - ENTRY_TTL_S))
         hit, age_s = now - asked_s < ENTRY_TTL_S and not waited, 0.0
         if not request.pattern.startswith(REFRESHED):

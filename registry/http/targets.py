@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from typing import Any, NoReturn
 
 from msgspec.structs import replace
@@ -203,6 +204,21 @@ async def write(request: ApiRequest, command: Command) -> Any:
     if isinstance(result, Refused):
         raise to_error(result)
     return result
+
+
+@asynccontextmanager
+async def denial_first(
+    request: ApiRequest, resource: str, name: str, access: str
+) -> AsyncIterator[None]:
+    """Replace an error in the input by a denial if the token lacks this right, as Consul does.
+
+    This only orders the errors. For valid input the server decides.
+    """
+    try:
+        yield
+    except HttpError:
+        (await request.agent.rights()).validate(resource, name, access)
+        raise
 
 
 def with_origin(request: ApiRequest, command: Command) -> Command:

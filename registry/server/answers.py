@@ -12,15 +12,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from registry.errors import NotLeader, Unavailable
+from registry.errors import NoPath, NotLeader, PermissionDenied, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PeersAnswer, peers_answer
 from registry.server.rpc import calls
+from registry.state.access.prepared import without_token
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
+from registry.state.prepared import Execution, RunQuery, resolve
 from registry.values.gossip_keys import PoolKeys
+from registry.values.prepared_query import PreparedQuery
 
 if TYPE_CHECKING:
     from registry.server.server import Server
@@ -111,6 +114,34 @@ async def _confirm_leadership(server: Server) -> bool:
     return True
 
 
+async def is_leaving(server: Server, call: calls.LeavingCall) -> bool:
+    return server.is_leaving and call.server_id == server.driver.server_id
+
+
+async def relay(server: Server, call: calls.RelayCall) -> bytes:
+    # The other side sees this server's certificate, so only calls that check a token may pass.
+    if call.relayed.startswith("raft"):
+        raise PermissionDenied
+    return await server.datacenters.relay(call)
+
+
+async def fail_over(server: Server, call: calls.FailoverCall) -> Execution:
+    await server.reads.admit(ReadOptions())
+    query = resolve(server.machine.reader, call.query.name, call.query.segment)
+    there = server.datacenters.path(call.datacenter)
+    if not isinstance(query, PreparedQuery) or there is None:
+        raise NoPath
+    failover = query.service.failover
+    others = [each.name for each in await server.datacenters.known()][1:]
+    named = map(str.lower, failover.datacenters or ())
+    if call.datacenter not in (*others[: failover.nearest_n], *named):
+        raise PermissionDenied
+    run = RunQuery(query=without_token(query), connect=call.query.connect)
+    options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
+    found: Execution = (await there.read(run, options, query.token)).value
+    return found
+
+
 async def fire(server: Server, call: calls.FireCall) -> None:
     server.on_fire(call.name, call.payload)
 
@@ -127,7 +158,9 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.AutopilotCall: autopilot_health,
     calls.DumpCall: open_dump,
     calls.PeersCall: peers,
-    calls.RelayCall: lambda server, call: server.datacenters.relay(call),
+    calls.RelayCall: relay,
+    calls.LeavingCall: is_leaving,
+    calls.FailoverCall: fail_over,
     calls.DatacentersCall: lambda server, call: server.datacenters.known(),
     calls.FireCall: fire,
     calls.KeysCall: change_keys,

@@ -18,13 +18,17 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from registry.errors import NotLeader, RegistryError
+from registry.errors import NotLeader, RegistryError, TokenNotFound
 from registry.hooks import ChangeSink, KvValidator
 from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
 from registry.server.access.bound import BoundBackend
+from registry.server.access.calls import answer_checked
+from registry.server.access.gate import Gate
+from registry.server.access.mixed import OtherGates
+from registry.server.access.writes import propose_checked
 from registry.server.answers import ANSWERS
 from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.bootstrap import Bootstrap
@@ -56,8 +60,10 @@ from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import plugin_refusal
+from registry.state.access.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.level import has_level
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -104,16 +110,22 @@ class Server:
         sinks: Sequence[ChangeSink] = (),
         validators: Sequence[KvValidator] = (),
         show: RowView = msgspec.to_builtins,
+        gate: Gate | None = None,
     ) -> None:
         """`network` is the network whose transport `driver` uses."""
         self.settings = settings
         self.machine = machine
         self.driver = driver
         self.network = network
-        self.reads = Reads(machine, driver, hold_timeout_s=settings.hold_timeout_s)
+        #: None while access control is off.
+        self.gate = gate
+        self._other_gates = OtherGates(settings.facts.node_name, machine.reader)
+        #: Whether this server is asking the leader to remove its id from the Raft configuration.
+        self.is_leaving = False
+        self.reads = Reads(machine, driver, hold_timeout_s=settings.hold_timeout_s, access=gate)
         #: Delivers changes to the plugins that subscribe to them.
         self.feed = ChangeFeed(machine, self.propose, sinks, show)
-        self._validators = tuple(validators)
+        self.validators = tuple(validators)
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is kept until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
@@ -123,14 +135,14 @@ class Server:
             expect=settings.bootstrap_expect,
             consensus=driver,
             servers=self.server_members,
-            ask=lambda address: self._ask_at(address, PeersCall()),
+            ask=lambda address: self.ask_at(address, PeersCall()),
             replace_former=lambda answers: self.readmission.replace_former(answers),
         )
         self.readmission = Readmission(
             address=format_address((settings.facts.address, settings.facts.server_port)),
             consensus=driver,
             servers=self.server_members,
-            ask=lambda address: self._ask_at(address, PeersCall(confirmed=True)),
+            ask=lambda address: self.ask_at(address, PeersCall(confirmed=True)),
             remove=self._remove_former_entry,
         )
         #: The current address of a server by its id; the Raft configuration may not have it yet.
@@ -175,12 +187,12 @@ class Server:
     ) -> None:
         """Use these change sinks and write validators from now on."""
         self.feed.replace(sinks)
-        self._validators = tuple(validators)
+        self.validators = tuple(validators)
 
     def attach(self, pool: MemberPool, wan: WanPool | None = None) -> None:
         """Follow these gossip pools from now on. Before, the pool contains only this server."""
         for member in pool.members():
-            self.network.member_changed(member)
+            self._note_member(member)
         self.pool = pool
         self.duties.reconciler.request_pass()
         self._members_changed()
@@ -189,9 +201,14 @@ class Server:
 
     def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
-        self.network.member_changed(member)
+        self._note_member(member)
         self.duties.reconciler.member_changed(member)
         self._members_changed()
+
+    def _note_member(self, member: Member) -> None:
+        self.network.member_changed(member)
+        if self.gate is None:
+            self._other_gates.member_changed(member)
 
     def _members_changed(self) -> None:
         self._level_found = None
@@ -202,14 +219,18 @@ class Server:
         """The servers of this datacenter, as the gossip pool knows them."""
         return servers_of(self.pool.members(), self.settings.facts.datacenter)
 
-    async def _ask_at(self, address: str, call: Call[T]) -> T:
+    async def ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address."""
         return await call.send(await self.network.pool.connect(address))
 
     async def _remove_former_entry(self, address: str) -> None:
         async with asyncio.timeout(self.settings.hold_timeout_s):
             call = RemoveCall(server_id=self.driver.server_id, comes_back=True)
-            await self._ask_at(address, call)
+            self.is_leaving = True
+            try:
+                await self.ask_at(address, call)
+            finally:
+                self.is_leaving = False
 
     def _role_changed(self, change: RoleChange) -> None:
         self.duties.role_changed(change)
@@ -227,17 +248,32 @@ class Server:
         Only a command that was refused before it was appended is tried again. If the outcome is
         unknown, `OutcomeUnknown` is raised.
         """
-        if self._validators and (refused := await plugin_refusal(self._validators, command)):
+        if (
+            self.validators
+            and self.gate is None
+            and (refused := await plugin_refusal(self.validators, command))
+        ):
             return refused
         try:
-            return await self.propose(command)
+            return await self.write_here(command, token)
         except (NotLeader, *TEMPORARY_REFUSALS):
             return await self.forwarding.to_leader(
-                CommandCall(command=command), lambda: self.propose(command), token=token
+                CommandCall(command=command), lambda: self.write_here(command, token), token=token
             )
 
-    async def propose(self, command: Command) -> Any:
+    def write_here(self, command: Command, token: str) -> Awaitable[Any]:
+        """Check the token and propose, as the leader; raises `NotLeader` on other servers."""
+        if self.gate is not None:
+            return propose_checked(self, self.gate, command, token)
+        if self._other_gates.enforcing and self.driver.is_leader:
+            self._other_gates.validate_open()
+        return self.propose(command)
+
+    async def propose(self, command: Command, checked: set[str] | None = None) -> Any:
         """Propose once, as the leader; raises `NotLeader` on other servers.
+
+        No token is checked: this is for the gate and for the server's own duties. `checked` are the
+        rights for `Rechecked`.
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
         not all servers know. In both cases nothing was proposed.
@@ -260,7 +296,11 @@ class Server:
         ):
             await propose_in_groups(command, self.machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)
-        result = await self.driver.propose(encode_command(stamped))
+        entry = stamped
+        # Below this level some server is too old for tokens, so all callers have the same rights.
+        if checked and has_level(self.machine.reader, Rechecked.level):
+            entry = Rechecked.around(stamped, checked)
+        result = await self.driver.propose(encode_command(entry))
         if isinstance(command, SESSION_COMMANDS):
             self.duties.observe(stamped, result)
         if isinstance(command, GiveOrder):
@@ -273,19 +313,33 @@ class Server:
         asked_at_s = time.monotonic()
         if self.driver.is_leader or options.mode == "stale":
             try:
-                return await self.reads.read(query, options)
+                return await self.read_here(query, options, token)
             except NotLeader:
                 pass
+            except TokenNotFound:
+                # A new token may not have reached this follower yet.
+                if self.driver.is_leader or not self.driver.leader_id:
+                    raise
         # If the local state is too old, ask the leader, which is never stale.
         if options.mode == "stale":
             options = msgspec.structs.replace(options, mode="default")
         call = QueryCall(query=query, options=options, asked_at_s=asked_at_s)
         return await self.forwarding.to_leader(
             call,
-            lambda: self.reads.read(query, call.options_left()),
+            lambda: self.read_here(query, call.options_left(), token),
             token=token,
             hold_s=FOLLOWER_HOLD_S if isinstance(query, ChangedAfter) else None,
         )
+
+    def read_here(self, query: Query, options: ReadOptions, token: str) -> Awaitable[ReadResult]:
+        """Answer from this server's state, or raise `NotLeader`."""
+        others = self._other_gates
+        if self.gate is None and (others.enforcing or options.mode == "stale"):
+            if self.driver.is_leader:
+                others.validate_open()
+            elif not others.allow_stale_reads():
+                raise NotLeader(self.driver.leader_id)
+        return self.reads.read(query, options, token)
 
     async def ask(self, call: Call[T], token: str = "") -> T:
         """Answer a call, or make the leader answer if only it can.
@@ -294,6 +348,10 @@ class Server:
         """
 
         def answer() -> Awaitable[T]:
+            if self.gate is not None:
+                return answer_checked(self, self.gate, call, token)
+            if not call.ignores_token:
+                self._other_gates.validate_open()
             return ANSWERS[type(call)](self, call)
 
         if isinstance(call, LeaderCall) and not call.hop:
@@ -313,6 +371,7 @@ class Server:
         """
         if not self.has_others:
             return
+        self.is_leaving = True
         try:
             async with asyncio.timeout(REMOVAL_LIMIT_S):
                 # Ask, because gossip alone does not make the leader remove a server that answers.
@@ -332,7 +391,7 @@ class Server:
         leader = self.driver.is_leader
         return {
             "consul": {
-                "acl": "disabled",
+                "acl": "disabled" if self.gate is None else "enabled",
                 "bootstrap": str(self.settings.bootstrap).lower(),
                 "known_datacenters": str(self.datacenters.count),
                 "leader": str(leader).lower(),

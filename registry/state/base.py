@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import msgspec
 
+from registry.acl.rights import Rights
+from registry.state.access import validate_declared
 from registry.state.overlay import Overlay
 from registry.state.tables import index_row
 from registry.state.topics import Topic
@@ -137,6 +139,21 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     now_ms: TimeMs = 0
     origin: WriteOrigin | None = None
 
+    #: Whether an unknown token counts as one without rights, instead of being refused.
+    ignores_token: ClassVar[bool] = False
+
+    def __init_subclass__(cls) -> None:
+        if "apply" in vars(cls):
+            validate_declared(cls, Command, "authorize")
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        """Raise `PermissionDenied` unless the token may do this (`registry.state.access`)."""
+        raise NotImplementedError
+
+    def visible(self, rights: Rights, value: Any) -> Any:
+        """The part of the result, which may be a `Refused`, that the token may see."""
+        return value
+
     def stamped(self, now_ms: int) -> Command:
         """A copy with the leader's wall-clock time and fresh ids filled in."""
         return msgspec.structs.replace(self, now_ms=now_ms)
@@ -168,6 +185,28 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     tells_consistency: ClassVar[bool] = False
     #: The topics, if they are the same for all arguments. Empty for a query that never blocks.
     waits_for: ClassVar[tuple[Topic, ...]] = ()
+
+    #: Whether an unknown token counts as one without rights, instead of being refused.
+    ignores_token: ClassVar[bool] = False
+
+    def __init_subclass__(cls) -> None:
+        if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows", "find"}:
+            validate_declared(cls, Query, "authorize", "visible")
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        """Raise `PermissionDenied` unless the token may ask this (`registry.state.access`)."""
+        raise NotImplementedError
+
+    def visible(self, rights: Rights, value: Any) -> Any:
+        """The part of a value that the token may see. Not called for None and `Refused`."""
+        raise NotImplementedError
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
+        """`run` for a token. A query that counts or merges rows overrides it, and filters first."""
+        index, value = self.run(reader)
+        if value is None or type(value) is Refused:
+            return index, value
+        return index, self.visible(rights, value)
 
     def run(self, reader: Reader) -> tuple[int, Any]:
         raise NotImplementedError
@@ -207,6 +246,18 @@ class Listing(Query, frozen=True, kw_only=True):
         value = list(rows)
         return rows.index, value
 
+    def rows_as(self, rights: Rights, reader: Reader) -> Generator[Any, None, int]:
+        """`rows` for a token."""
+        rows = Rows(self.rows(reader))
+        for row in rows:
+            yield from self.visible(rights, [row])
+        return rows.index
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
+        rows = Rows(self.rows_as(rights, reader))
+        value = list(rows)
+        return rows.index, value
+
 
 class MemoryQuery(Query, frozen=True, kw_only=True):
     """A query about what a server keeps in memory, not in the store. `find` replaces `run`."""
@@ -214,6 +265,11 @@ class MemoryQuery(Query, frozen=True, kw_only=True):
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, Any]:
         """Return `(index, value)`. `cluster_id` is the cluster of the server."""
         raise NotImplementedError
+
+    def find_as(self, rights: Rights, machine: StateMachine, cluster_id: str) -> tuple[int, Any]:
+        """`find` for a token."""
+        index, value = self.find(machine, cluster_id)
+        return index, self.visible(rights, value)
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Generator
+from itertools import islice
 from typing import Final
 
 import msgspec
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import (
+    any_token,
+    unfiltered,
+)
 from registry.state.base import Listing, Query
 from registry.state.kv import ENTRIES, KvPair, list_entries, prefix_index, table_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
-from registry.storage.store import Reader, prefix_stop
+from registry.storage.store import Reader
 
 
 class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -23,17 +29,34 @@ class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
 _decode_entry_index = msgspec.msgpack.Decoder(_EntryIndex).decode
 
 
+def _shown_index(reader: Reader, prefix: bytes, highest: int, sees_any: bool) -> int:
+    """The index of a listing. A prefix with only hidden keys has that of an unused prefix.
+
+    Otherwise a client could find hidden keys letter by letter.
+    """
+    return prefix_index(reader, prefix, highest) if sees_any else table_index(reader)
+
+
 class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     """All entries whose key starts with `prefix`, with their keys, in key order."""
 
     prefix: bytes = b""
 
+    authorize = any_token
+    visible = unfiltered
+
     def rows(self, reader: Reader) -> Generator[KvPair, None, int]:
-        highest = 0
+        return self.rows_as(ALL_RIGHTS, reader)
+
+    def rows_as(self, rights: Rights, reader: Reader) -> Generator[KvPair, None, int]:
+        highest, reads_all = 0, rights.allows_all("key", "read")
+        sees_any = reads_all
         for pair in list_entries(reader, self.prefix):
             highest = max(highest, pair[1].modify_index)
-            yield pair
-        return prefix_index(reader, self.prefix, highest)
+            if reads_all or rights.allows("key", pair[0], "read"):
+                sees_any = True
+                yield pair
+        return _shown_index(reader, self.prefix, highest, sees_any)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)
@@ -49,16 +72,22 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     prefix: bytes = b""
     separator: bytes = b""
 
+    authorize = any_token
+    visible = unfiltered
+
     def rows(self, reader: Reader) -> Generator[bytes, None, int]:
+        return self.rows_as(ALL_RIGHTS, reader)
+
+    def rows_as(self, rights: Rights, reader: Reader) -> Generator[bytes, None, int]:
         last: bytes | None = None
-        highest = 0
+        highest, reads_all = 0, rights.allows_all("key", "read")
         for key, raw in rows_under(reader, ENTRIES, self.prefix):
             highest = max(highest, _decode_entry_index(raw).modify_index)
             name = self._cut(key)
-            if name != last:
+            if name != last and (reads_all or rights.allows("key", key, "read")):
                 yield name
                 last = name
-        return prefix_index(reader, self.prefix, highest)
+        return _shown_index(reader, self.prefix, highest, reads_all or last is not None)
 
     def _cut(self, key: bytes) -> bytes:
         if not self.separator:
@@ -79,6 +108,14 @@ class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
 
     waits_for = (kv_prefix_topic(b""),)
 
+    authorize = any_token
+    visible = unfiltered
+
     def run(self, reader: Reader) -> tuple[int, int]:
-        rows = reader.scan(ENTRIES, prefix_stop(ENTRIES), limit=COUNTED_MAX)
-        return table_index(reader), sum(1 for _ in rows)
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, int]:
+        rows = rows_under(reader, ENTRIES)
+        if not rights.allows_all("key", "read"):
+            rows = (row for row in rows if rights.allows("key", row[0], "read"))
+        return table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))

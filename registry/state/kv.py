@@ -29,6 +29,11 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from registry.state.access import (
+    needs,
+    servers_only,
+    unfiltered,
+)
 from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.level import has_level
 from registry.state.tables import any_row, prefixes_of, rows_under, u64_row
@@ -423,6 +428,8 @@ class KvSet(Command, tag="kv-set", frozen=True, kw_only=True):
     value: bytes = b""
     flags: Unsigned = 0
 
+    authorize = needs("key", "write", "key")
+
     def apply(self, tx: Transaction) -> bool:
         set_key(tx, self.key, self.value, self.flags)
         return True
@@ -439,6 +446,8 @@ class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):
     flags: Unsigned = 0
     index: Unsigned
 
+    authorize = needs("key", "write", "key")
+
     def apply(self, tx: Transaction) -> bool:
         return cas_key(tx, self.key, self.value, self.flags, self.index) is not None
 
@@ -447,6 +456,8 @@ class KvDelete(Command, tag="kv-delete", frozen=True, kw_only=True):
     """Delete one key. Returns True, also if it does not exist."""
 
     key: bytes
+
+    authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool:
         delete_key(tx, self.key)
@@ -459,6 +470,8 @@ class KvDeleteCas(Command, tag="kv-delete-cas", frozen=True, kw_only=True):
     key: bytes
     index: Unsigned
 
+    authorize = needs("key", "write", "key")
+
     def apply(self, tx: Transaction) -> bool:
         return delete_key_cas(tx, self.key, self.index)
 
@@ -467,6 +480,8 @@ class KvDeleteTree(Command, tag="kv-delete-tree", frozen=True, kw_only=True):
     """Delete all keys that start with `prefix`. Returns True."""
 
     prefix: bytes = b""
+
+    authorize = needs("key", "write-tree", "prefix")
 
     def apply(self, tx: Transaction) -> bool:
         delete_tree(tx, self.prefix)
@@ -481,6 +496,8 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
     """
 
     level: ClassVar[int] = 2
+
+    authorize = servers_only
 
     def apply(self, tx: Transaction) -> int:
         room = RELEASED_MAX
@@ -502,6 +519,8 @@ class KvReap(Command, tag="kv-reap", frozen=True, kw_only=True):
 
     This can lower the index of a listing, which clients must handle. It wakes no readers.
     """
+
+    authorize = servers_only
 
     def apply(self, tx: Transaction) -> int:
         stop = _EXPIRY + encode_u64(self.now_ms + 1)
@@ -539,6 +558,9 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
     """One entry or None. The index is its modify index, or the table's for a missing key."""
 
     key: bytes
+
+    authorize = needs("key", "read", "key")
+    visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, KvEntry | None]:
         entry = get_entry(reader, self.key)

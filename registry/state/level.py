@@ -14,6 +14,9 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from registry.state.access import (
+    servers_only,
+)
 from registry.state.base import Command, Transaction
 from registry.state.tables import u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
@@ -37,6 +40,8 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     level: ClassVar[int] = 2
 
     to: Unsigned
+
+    authorize = servers_only
 
     def apply(self, tx: Transaction) -> bool:
         if not has_level(tx, self.to):

@@ -13,7 +13,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.state import kv
+from registry.state.access import (
+    any_token,
+    needs,
+    rows_where,
+    unfiltered,
+)
 from registry.state.base import Command, MemoryQuery, Query, Refused, Transaction
 from registry.state.kv import KvEntry
 from registry.state.sessions import find_session
@@ -73,6 +80,8 @@ class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
     flags: Unsigned = 0
     session: str
 
+    authorize = needs("key", "write", "key")
+
     def apply(self, tx: Transaction) -> bool | Refused:
         kv.entry_to_change(tx, self.key)  # may start the lock delay
         if kv.is_lock_delayed(tx, self.key, tx.now_ms):
@@ -88,6 +97,8 @@ class KvUnlock(Command, tag="kv-unlock", frozen=True, kw_only=True):
     value: bytes = b""
     flags: Unsigned = 0
     session: str
+
+    authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool | Refused:
         entry = unlock_key(tx, self.key, self.value, self.flags, self.session)
@@ -107,14 +118,21 @@ class HeldLocks(Query, tag="kv-held-locks", frozen=True, kw_only=True):
 
     session: str = ""
 
+    authorize = any_token
+    visible = unfiltered
+
     def run(self, reader: Reader) -> tuple[int, list[Held]]:
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, list[Held]]:
         locks: Iterator[tuple[str, bytes]]
         if self.session:
             locks = ((self.session, key) for key in kv.held_keys(reader, self.session))
         else:
             locks = kv.all_locks(reader)
+        readable = (lock for lock in locks if rights.allows("key", lock[1], "read"))
         found = []
-        for session, rows in groupby(locks, lambda lock: lock[0]):
+        for session, rows in groupby(readable, lambda lock: lock[0]):
             keys = tuple(key for _, key in islice(rows, KEYS_NAMED_MAX))
             found.append(Held(session, len(keys) + sum(1 for _ in rows), keys))
         return kv.table_index(reader), found
@@ -131,6 +149,9 @@ class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
     """
 
     session: str
+
+    authorize = any_token
+    visible = rows_where(lambda rights, row: rights.allows("key", row[0], "read"))
 
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
         keys = kv.held_keys(machine.reader, self.session, KEYS_NAMED_MAX)

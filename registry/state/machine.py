@@ -34,6 +34,7 @@ from registry.state import (
     times,
     txn,
 )
+from registry.state.access import rechecked
 from registry.state.acl import grants, policies, setup, tokens
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import old_commands, restore
@@ -79,6 +80,7 @@ FAMILIES: Final = (
     orders,
     flapping,
     recent,
+    rechecked,
     restore,
     old_commands,
     search,

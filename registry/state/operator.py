@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.state.access import (
+    needs,
+    unfiltered,
+)
 from registry.state.base import Command, Query, Transaction
 from registry.state.tables import Table
 from registry.state.topics import table_topic
@@ -47,6 +51,8 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
     settings: AutopilotSettings
     cas_index: Unsigned | None = None
 
+    authorize = needs("operator", "write")
+
     def apply(self, tx: Transaction) -> bool:
         known = _TABLE.get(tx, _KEY)
         # For unset settings, clients may have seen 0 or `UNSET_INDEX`.
@@ -67,6 +73,9 @@ class GetAutopilot(Query, frozen=True, kw_only=True, tag="operator-autopilot"):
     """The stored settings, or None if they are unset."""
 
     waits_for = (table_topic("operator"),)
+
+    authorize = needs("operator", "read")
+    visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, AutopilotRecord | None]:
         record = _TABLE.get(reader, _KEY)

@@ -19,7 +19,21 @@ from typing import Any
 
 import msgspec
 
+from registry.acl.rights import Rights
 from registry.state import sessions
+from registry.state.access import (
+    any_token,
+)
+from registry.state.access.catalog import (
+    may_read_instance,
+)
+from registry.state.access.prepared import (
+    HIDDEN_TOKEN,
+    listed_queries,
+    one_query,
+    validate_query_write,
+    without_token,
+)
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceHealth, with_checks
@@ -69,6 +83,9 @@ class CreateQuery(Command, tag="query-create", frozen=True, kw_only=True):
 
     query: PreparedQuery
 
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_query_write(rights, self.query)
+
     def stamped(self, now_ms: int) -> CreateQuery:
         query = msgspec.structs.replace(self.query, id=str(uuid.uuid4()))
         return msgspec.structs.replace(self, now_ms=now_ms, query=query)
@@ -82,6 +99,9 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
 
     query: PreparedQuery
 
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_query_write(rights, self.query, _find_query(reader, self.query.id))
+
     def apply(self, tx: Transaction) -> str | Refused:
         existing = modifiable(self.query.id, _find_query(tx, self.query.id))
         if isinstance(existing, Refused):
@@ -93,6 +113,9 @@ class DeleteQuery(Command, tag="query-delete", frozen=True, kw_only=True):
     """Delete a query. Returns True, or `Refused` if it does not exist."""
 
     id: str
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_query_write(rights, None, _find_query(reader, self.id))
 
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = modifiable(self.id, _find_query(tx, self.id))
@@ -188,10 +211,6 @@ sessions.on_session_end(_delete_queries_of_session)
 
 # Validation. It happens before the proposal, because the rules for patterns can differ between
 # versions.
-
-
-#: Shown instead of a token.
-HIDDEN_TOKEN = "<hidden>"
 
 
 def query_error(query: PreparedQuery) -> str | None:
@@ -334,6 +353,9 @@ class ListQueries(DiscoveryQuery, tag="query-list", frozen=True, kw_only=True):
 
     waits_for = (table_topic("queries"),)
 
+    authorize = any_token
+    visible = listed_queries
+
     def run(self, reader: Reader) -> tuple[int, list[PreparedQuery]]:
         return max_index(reader, _INDEX), list(QUERIES.scan(reader))
 
@@ -342,6 +364,9 @@ class GetQuery(DiscoveryQuery, tag="query-get", frozen=True, kw_only=True):
     """The query with this id: `PreparedQuery | None`, or `Refused` if it is not a valid id."""
 
     id: str
+
+    authorize = any_token
+    visible = one_query
 
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
         found = _find_query(reader, self.id)
@@ -362,6 +387,9 @@ class ExplainQuery(DiscoveryQuery, tag="query-explain", frozen=True, kw_only=Tru
     name: str
     segment: str = ""
 
+    authorize = any_token
+    visible = one_query
+
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
         return 0, resolve(reader, self.name, self.segment)
 
@@ -371,6 +399,11 @@ class Execution(msgspec.Struct, frozen=True):
 
     query: PreparedQuery
     instances: list[InstanceHealth]
+
+
+def _visible_execution(self: Query, rights: Rights, value: Execution) -> Execution:
+    query = msgspec.structs.replace(without_token(value.query), session="")
+    return Execution(query, [each for each in value.instances if may_read_instance(rights, each)])
 
 
 class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=True):
@@ -386,6 +419,14 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     agent_node: str = ""  # replaces "_agent" and "_ip" in the query's `near`
     segment: str = ""
     connect: bool = False
+
+    authorize = any_token
+    visible = _visible_execution
+
+    def captured_token(self, reader: Reader) -> str:
+        """The token in the definition, which replaces the token of the caller, or ""."""
+        query = resolve(reader, self.name, self.segment)
+        return query.token if isinstance(query, PreparedQuery) else ""
 
     def run(self, reader: Reader) -> tuple[int, Execution | Refused | None]:
         query = resolve(reader, self.name, self.segment)
@@ -416,6 +457,9 @@ class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
 
     query: PreparedQuery
     connect: bool = False
+
+    authorize = any_token
+    visible = _visible_execution
 
     def run(self, reader: Reader) -> tuple[int, Execution]:
         wanted = self.query.service

@@ -14,15 +14,25 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 from heapq import merge
-from itertools import islice, starmap, takewhile
+from itertools import compress, islice, starmap, takewhile
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import (
+    any_token,
+    unfiltered,
+)
+from registry.state.access.catalog import (
+    may_read_service,
+)
 from registry.state.base import MemoryQuery
 from registry.state.catalog.records import (
     connect_topic,
     fold,
+    get_node,
+    instances_of,
     instances_topic,
     node_checks_topic,
     node_services_topic,
@@ -206,16 +216,71 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     cluster_id: str = ""  # the cluster of `index`; "" if unknown
     parts: tuple[Followed, ...]
 
+    authorize = any_token
+    visible = unfiltered
+
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, Changed]:
+        return self.find_as(ALL_RIGHTS, machine, cluster_id)
+
+    def find_as(
+        self, rights: Rights, machine: StateMachine, cluster_id: str
+    ) -> tuple[int, Changed]:
         recent = machine.recent
         index = max(1, machine.index)  # clients never see 0; the first entry changes nothing
         is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
-        parts = tuple(recent.after(self.index, part) if is_known else None for part in self.parts)
+        parts = tuple(
+            _readable(rights, machine.reader, part, recent.after(self.index, part))
+            if is_known
+            else None
+            for part in self.parts
+        )
         has_changed = any(part is None or part for part in parts)
         return self.index + has_changed, Changed(index, cluster_id, parts)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
+
+
+#: The resource whose rules decide about the items of each part.
+_RESOURCES: Final = {
+    "prefix": "key",
+    "locks": "key",
+    "services": "service",
+    "nodes": "node",
+    "checks": "node",
+    "sessions": "session",
+}
+
+#: The most names that are checked one by one. Each takes some microseconds of the event loop.
+_CHECKED_MAX: Final = 1000
+
+
+def _readable(
+    rights: Rights, reader: Reader, part: Followed, names: tuple[bytes, ...] | None
+) -> tuple[bytes, ...] | None:
+    """The changed items that the token may read; None if the client must read the part again."""
+    resource = _RESOURCES.get(part.kind, part.kind)
+    if not names or rights.allows_all(resource, "read"):
+        return names
+    if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
+        return None
+    verdicts = [_may_read(rights, reader, resource, name) for name in names]
+    if None not in verdicts:
+        return tuple(compress(names, verdicts))
+    if part.name:  # the client has sent this name
+        return names if rights.allows(resource, part.name, "read") else ()
+    return None
+
+
+def _may_read(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
+    """None for a deleted node or service: rules go by its spelling, which is no longer known."""
+    if resource == "key" or rights.allows_all(resource, "read"):
+        return rights.allows(resource, name, "read")
+    if resource == "service":
+        service = next(instances_of(reader, name.decode()), None)
+        return None if service is None else may_read_service(rights, service)
+    node = get_node(reader, name.decode())
+    return None if node is None else rights.allows(resource, node.node, "read")
 
 
 def _topics_of(part: Followed) -> tuple[Topic, ...]:
@@ -244,6 +309,19 @@ class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
 
     limit: int
 
+    authorize = any_token
+    visible = unfiltered
+
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[LastChange]]:
-        found = list(islice(machine.recent.latest(), max(0, min(self.limit, LATEST_MAX))))
+        return self.find_as(ALL_RIGHTS, machine, cluster_id)
+
+    def find_as(
+        self, rights: Rights, machine: StateMachine, cluster_id: str
+    ) -> tuple[int, list[LastChange]]:
+        readable = (
+            each
+            for each in islice(machine.recent.latest(), LATEST_MAX)
+            if _may_read(rights, machine.reader, each.kind, each.name)
+        )
+        found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
         return max((change.index for change in found), default=0), found

@@ -19,6 +19,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import (
+    any_token,
+    unfiltered,
+)
 from registry.state.base import Query
 from registry.state.kv import ENTRIES, decode_entry, get_entry, table_index
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, kv_tree_topic
@@ -65,8 +70,14 @@ class KvSearch(Query, tag="kv-search", frozen=True, kw_only=True):
     in_values: bool = True
     limit: Unsigned = 100
 
+    authorize = any_token
+    visible = unfiltered
+
     def run(self, reader: Reader) -> tuple[int, SearchHits]:
-        return table_index(reader), search(self, UNREAD, reader)
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, SearchHits]:
+        return table_index(reader), search(self, UNREAD, reader, rights)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)
@@ -213,8 +224,10 @@ def _text_of(value: bytes) -> str:
 # Searching
 
 
-def search(query: KvSearch, parts: Iterable[SearchPart], reader: Reader) -> SearchHits:
-    """The keys in the parts that match `query`.
+def search(
+    query: KvSearch, parts: Iterable[SearchPart], reader: Reader, rights: Rights = ALL_RIGHTS
+) -> SearchHits:
+    """The readable keys in the parts that match `query`.
 
     `reader` supplies the values and the text that is not cached.
     """
@@ -228,7 +241,11 @@ def search(query: KvSearch, parts: Iterable[SearchPart], reader: Reader) -> Sear
         for found, column, is_wanted in columns:
             if is_wanted and len(found) <= query.limit:
                 keys = map(part.key, column.find(text))
-                found.update((key, None) for key in keys if key.startswith(query.prefix))
+                found.update(
+                    (key, None)
+                    for key in keys
+                    if key.startswith(query.prefix) and rights.allows("key", key, "read")
+                )
         if len(names) > query.limit or (not query.in_names and len(values) > query.limit):
             break
     hits = list(names | values)

@@ -26,7 +26,16 @@ from typing import Final
 
 import msgspec
 
+from registry.acl.rights import Rights
 from registry.state import kv
+from registry.state.access import (
+    any_token,
+    rows_where,
+    validate_stored,
+)
+from registry.state.access.catalog import (
+    validate_on_node,
+)
 from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold, get_check, get_node
 from registry.state.tables import Table, rows_under, text_key, u64_row
@@ -155,6 +164,15 @@ def _mark_changed(tx: Transaction, key: str, session: Session) -> None:
     )
 
 
+def _may_read(rights: Rights, session: Session) -> bool:
+    return rights.allows("session", session.node, "read")
+
+
+def _writes_session(self: SessionDestroy | SessionRenew, rights: Rights, reader: Reader) -> None:
+    if isinstance(session := find_session(reader, self.id), Session):
+        validate_stored(rights, "session", session.node, "write")
+
+
 # Commands
 
 
@@ -175,6 +193,9 @@ class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
     node_checks: tuple[str, ...] | None = None
     service_checks: tuple[ServiceCheck, ...] | None = None
     checks: tuple[str, ...] | None = None
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_on_node(rights, reader, "session", self.node, "write")
 
     def stamped(self, now_ms: int) -> SessionCreate:
         return msgspec.structs.replace(self, now_ms=now_ms, id=str(uuid.uuid4()))
@@ -217,6 +238,8 @@ class SessionDestroy(Command, tag="session-destroy", frozen=True, kw_only=True):
     id: str
     reason: str = ""
 
+    authorize = _writes_session
+
     def apply(self, tx: Transaction) -> bool | Refused:
         session = find_session(tx, self.id)
         if isinstance(session, Refused):
@@ -244,6 +267,8 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
 
     id: str
 
+    authorize = _writes_session
+
     def apply(self, tx: Transaction) -> Session | Refused | None:
         session = find_session(tx, self.id)
         if isinstance(session, Session):
@@ -258,6 +283,9 @@ class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
     """A list with the session, or an empty list. `Refused` if the id is not a UUID."""
 
     id: str
+
+    authorize = any_token
+    visible = rows_where(_may_read)
 
     def run(self, reader: Reader) -> tuple[int, list[Session] | Refused]:
         session = find_session(reader, self.id)
@@ -274,6 +302,9 @@ class SessionList(Query, tag="session-list", frozen=True, kw_only=True):
 
     waits_for = (table_topic("sessions"),)
 
+    authorize = any_token
+    visible = rows_where(_may_read)
+
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), list(_sessions.scan(reader))
 
@@ -282,6 +313,9 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
     """The sessions of one node, in the order of their ids."""
 
     node: str
+
+    authorize = any_token
+    visible = rows_where(_may_read)
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), list(sessions_of_node(reader, self.node))
@@ -294,6 +328,9 @@ class SessionsWithTtl(Query, tag="session-ttl-list", frozen=True, kw_only=True):
     """All sessions that can expire. A new leader starts its timers with them."""
 
     waits_for = (table_topic("sessions"),)
+
+    authorize = any_token
+    visible = rows_where(_may_read)
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         found = [session for session in _sessions.scan(reader) if session.ttl_ns]

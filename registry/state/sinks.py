@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.state.access import (
+    servers_only,
+)
 from registry.state.base import Command, Transaction
 from registry.state.changes import LAST, Cursor
 from registry.state.tables import Table
@@ -32,6 +35,8 @@ class AdvanceSink(Command, frozen=True, kw_only=True, tag="sink-advance"):
 
     name: str
     cursor: Cursor
+
+    authorize = servers_only
 
     def apply(self, tx: Transaction) -> bool:
         known = _TABLE.get(tx, self.name)

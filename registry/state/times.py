@@ -19,6 +19,10 @@ from typing import Final
 
 import msgspec
 
+from registry.state.access import (
+    any_token,
+    unfiltered,
+)
 from registry.state.base import Query, Transaction
 from registry.state.level import has_level
 from registry.state.tables import rows_under
@@ -100,6 +104,9 @@ class ChangeTimes(Query, tag="change-times", frozen=True, kw_only=True):
     A change was made at the time of the last row whose index is not higher. The time of changes
     before the first row is unknown.
     """
+
+    authorize = any_token
+    visible = unfiltered
 
     def run(self, reader: Reader) -> tuple[int, list[tuple[int, int]]]:
         rows = _rows(reader)

@@ -13,10 +13,25 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
+from registry.acl.rights import Rights
+from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
+from registry.state.access.catalog import (
+    may_read_node,
+    may_read_service,
+    validate_check_write,
+    validate_node_write,
+    validate_service_write,
+)
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog import commands as catalog
-from registry.state.catalog.records import get_check, get_node, get_node_by_id, get_service
+from registry.state.catalog.records import (
+    fold,
+    get_check,
+    get_node,
+    get_node_by_id,
+    get_service,
+)
 from registry.state.kv import KvEntry
 from registry.state.level import has_level
 from registry.state.tables import rows_under
@@ -38,6 +53,15 @@ TOO_MANY: Final = "Transaction contains too many operations"
 _KV_WRITES: Final = frozenset(
     {"set", "cas", "lock", "unlock", "delete", "delete-tree", "delete-cas"}
 )
+
+#: The access that a verb needs, if it is not "write". Consul wants write for check-not-exists.
+_KV_ACCESS: Final = {
+    "get": "",
+    "get-tree": "",
+    "check-index": "read",
+    "check-session": "read",
+    "delete-tree": "write-tree",
+}
 
 
 class KvOperation(msgspec.Struct, frozen=True, kw_only=True, tag="kv", omit_defaults=True):
@@ -119,10 +143,66 @@ def is_write(operation: TxnOperation) -> bool:
     return operation.verb != "get"
 
 
+def _authorize_each(self: Txn | TxnRead, rights: Rights, reader: Reader) -> None:
+    """Raise `OperationsDenied`. Reads need no right, because their results are filtered."""
+    if len(self.operations) > OPERATIONS_MAX:
+        raise Rejected(TOO_MANY)
+    denials = {}
+    for position, op in enumerate(self.operations):
+        try:
+            if isinstance(op, KvOperation):
+                if access := _KV_ACCESS.get(op.verb, "write"):
+                    rights.validate("key", op.key, access)
+            elif op.verb != "get":
+                _validate_catalog_write(rights, reader, op, self.operations[:position])
+        except PermissionDenied as denial:
+            denials[position] = denial.decision
+    if denials:
+        raise OperationsDenied(list(denials), denials[min(denials)])
+
+
+def _validate_catalog_write(
+    rights: Rights, reader: Reader, op: _CatalogOperation, earlier: Sequence[TxnOperation]
+) -> None:
+    if isinstance(op, NodeOperation):
+        validate_node_write(rights, reader, op.node.node, op.node.id)
+    elif isinstance(op, ServiceOperation):
+        validate_service_write(rights, reader, op.node, op.service)
+    else:
+        check = op.check
+        if check.service_id:  # Consul goes by the name that was sent, even if it is empty
+            rights.validate("service", check.service_name, "write")
+        beside = [
+            fold(each.service.id or each.service.name)
+            for each in earlier
+            if isinstance(each, ServiceOperation) and is_write(each) and each.node == check.node
+        ]
+        validate_check_write(rights, reader, check.node, check, beside)
+
+
+def _visible_results(self: Txn | TxnRead, rights: Rights, value: TxnOutcome | Refused) -> Any:
+    if isinstance(value, Refused):
+        return value
+    return TxnOutcome(tuple(row for row in value.results if _may_read(rights, row)), value.errors)
+
+
+def _may_read(rights: Rights, row: Result) -> bool:
+    if isinstance(row, KvResult):
+        return rights.allows("key", row.key, "read")
+    if isinstance(row, Service):
+        return may_read_service(rights, row)
+    if isinstance(row, Check) and row.service_name:
+        return rights.allows("service", row.service_name, "read")
+    return may_read_node(rights, row)
+
+
 class Txn(Command, tag="txn", frozen=True, kw_only=True):
     """Run all operations or, if one fails, undo them. Returns a `TxnOutcome`."""
 
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
+
+    authorize = _authorize_each
+    visible = _visible_results
 
     def apply(self, tx: Transaction) -> TxnOutcome:
         for operation in self.operations:
@@ -141,6 +221,9 @@ class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
     """
 
     operations: tuple[TxnOperation, ...]
+
+    authorize = _authorize_each
+    visible = _visible_results
 
     def run(self, reader: Reader) -> tuple[int, TxnOutcome]:
         if len(self.operations) > OPERATIONS_MAX:

@@ -206,6 +206,9 @@ class GossipEvents(LocalEvents):
         except (ValueError, msgspec.MsgspecError) as problem:
             logger.warning("dropped an event that cannot be read: name=%s error=%s", name, problem)
             return
+        if name != PREFIX + event.name:  # a server has checked the sender's right only for `name`
+            logger.warning("dropped an event whose payload has another name")
+            return
         self.receive(event)
         if returned := self._awaited.get(event.id):
             returned.set()

@@ -10,7 +10,7 @@ from registry.http.errors import accepted
 from registry.http.operations import Refusal, argument, indexed, one_of, rejections, valid_text
 from registry.http.params import CAS, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import answer, ask, read_response
-from registry.http.targets import write
+from registry.http.targets import denial_first, write
 from registry.state.mesh import entries
 
 routes = Routes()
@@ -51,7 +51,8 @@ async def put(request: ApiRequest) -> bool:
     except ValueError as problem:
         raise _BAD_BODY.error(problem) from None
     cas_index = CAS.of(request) if CAS.text_of(request) else None
-    command = accepted(entries.new_entry(entry, cas_index))
+    async with denial_first(request, *entries.write_need(entry.kind, entry.name)):
+        command = accepted(entries.new_entry(entry, cas_index))
     return bool(await write(request, command))
 
 

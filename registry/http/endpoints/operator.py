@@ -8,6 +8,7 @@ from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
 from registry.http.operations import BOOLEAN, Answer, Parameter, Refusal
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
+from registry.http.targets import denial_first
 from registry.server.rpc.calls import FactsCall, RemoveCall, TransferCall
 from registry.state.catalog.queries import CountUsage, Usage
 
@@ -66,6 +67,8 @@ class UsageObject(TypedDict):
 async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     """List the servers that take part in consensus."""
     facts = await request.agent.backend.ask(FactsCall())
+    # The server also shows the configuration to the tokens for snapshots, and omits it for others.
+    (await request.agent.rights()).validate("operator", "", "read")
     return {"Servers": facts.configuration, "Index": facts.configuration_index}
 
 
@@ -81,7 +84,8 @@ async def remove_peer(request: ApiRequest) -> None:
     facts = await request.agent.backend.ask(FactsCall())
     found = [server for server in facts.configuration if server[field] == given.of(request)]
     if not found:
-        raise _NO_PEER[given].error(given.of(request))
+        async with denial_first(request, "operator", "", "write"):
+            raise _NO_PEER[given].error(given.of(request))
     await request.agent.backend.ask(RemoveCall(server_id=found[0]["ID"]))
 
 

@@ -63,6 +63,7 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
+from registry.state.access.prepared import validate_query_write
 from registry.state.base import ReadResult, Refused
 from registry.state.catalog.health import InstanceHealth
 from registry.state.prepared import (
@@ -236,6 +237,7 @@ async def create(request: ApiRequest) -> CreatedObject:
     if query.id:
         raise _HAS_ID.error()
     if error := query_error(query):
+        validate_query_write(await request.agent.rights(), query)  # a denial comes first
         raise HttpError(500, error)
     return {"ID": await write(request, CreateQuery(query=query))}
 

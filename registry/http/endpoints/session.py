@@ -23,7 +23,7 @@ from registry.http.shapes.body_readers import (
     struct,
 )
 from registry.http.shapes.views import View, derived_from
-from registry.http.targets import validate_datacenter, with_origin, write
+from registry.http.targets import denial_first, validate_datacenter, with_origin, write
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,
@@ -104,7 +104,9 @@ async def create(request: ApiRequest) -> CreatedObject:
     except ValueError as problem:
         raise UNDECODABLE.error(problem) from None
     validate_datacenter(request)
-    session: Session = await write(request, _with_ttl(request, command))
+    async with denial_first(request, "session", command.node, "write"):
+        command = _with_ttl(request, command)
+    session: Session = await write(request, command)
     return {"ID": session.id}
 
 

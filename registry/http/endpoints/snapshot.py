@@ -59,6 +59,8 @@ async def restore(request: ApiRequest) -> None:
     validate_datacenter(request)
     if _STALE.of(request):
         raise _STALE_RESTORE.error()
+    # The leader checks each piece. This only keeps strangers from filling the agent's disk.
+    (await request.agent.rights()).validate("acl", "", "write")
     # Verify the whole file, then replace the state by commands (`registry.state.backup.restore`).
     archive = spool()
     try:

@@ -17,6 +17,8 @@ id identifies the cluster, because each cluster has its own indexes.
 The server reports which items have changed (`registry.state.recent`), and the stream reads them.
 Changes in quick succession are merged: only the latest value is sent. So a slow client gets fewer
 events, and nothing is queued for it.
+
+With access control, a change of the token's rights resets all topics, and its end ends the stream.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from registry.background import in_background
-from registry.errors import RegistryError
+from registry.errors import PermissionDenied, RegistryError, TokenNotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, encode_json
 from registry.http.endpoints.kv import key_json
 from registry.http.endpoints.stream_topics import FollowedTopic, Item
@@ -138,6 +140,8 @@ class _Follower:
     def __init__(self, request: ApiRequest, topics: list[FollowedTopic], seen: Changed) -> None:
         self._agent, self._shared = request.agent, request.shared
         self._options = msgspec.structs.replace(request.options, takes_pages=True)
+        #: Only streams with the same scope share reads.
+        self._scope = (request.options.datacenter, request.token)
         self._topics = topics
         self._parts = tuple(topic.part for topic in topics)
         #: The last state that was sent completely.
@@ -158,7 +162,7 @@ class _Follower:
             changed: Changed = (await self._agent.read(query, options)).value
             return changed
 
-        return await (self._shared.wait((options, query), read) if waits else read())
+        return await (self._shared.wait((self._scope, options, query), read) if waits else read())
 
     async def events(self, found: Changed | None) -> AsyncIterator[bytes]:
         """Yield the events for `found`, then for further changes, without end."""
@@ -182,6 +186,8 @@ class _Follower:
                 waits, pause_s = True, max(MERGED_S, long_s)
             except RegistryError as problem:
                 yield _event("problem", encode_json({"Text": str(problem)}))
+                if isinstance(problem, PermissionDenied):
+                    return
                 waits, pause_s = False, RETRY_S  # "ready" reports the end of the problem
             found = None
             await asyncio.sleep(pause_s)
@@ -207,7 +213,7 @@ class _Follower:
             events = (_change(topic, key, value) for key, value in items)
             return [b"".join(batch) for batch in batches(events, PIECE_BYTES)]
 
-        kind = (self._options.datacenter, topic.json)
+        kind = (self._scope, topic.json)
         return await self._shared.get(kind, lambda: self._read(topic, query, show))
 
     async def _items(self, topic: FollowedTopic, names: Iterable[bytes]) -> bytes:
@@ -223,13 +229,18 @@ class _Follower:
             key = key_json(name)
             return _change(topic, key, dict(items).get(key, b"null"))
 
-        kind = (self._options.datacenter, topic.json, name)
+        kind = (self._scope, topic.json, name)
         return await self._shared.get(kind, lambda: self._read(topic, query, show))
 
     async def _read(
         self, topic: FollowedTopic, query: Query, show: Callable[[Iterable[Item]], T]
     ) -> T:
-        found = (await self._agent.read(query, self._options)).value
+        try:
+            found = (await self._agent.read(query, self._options)).value
+        except TokenNotFound:
+            raise
+        except PermissionDenied:  # a hidden key must not end the other topics
+            return show(())
         if isinstance(found, Pages):
             return await in_background(
                 lambda pace: show(pace.through(topic.kind.show(pace.through(found.rows()))))

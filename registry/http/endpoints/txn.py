@@ -8,6 +8,7 @@ from typing import Any, Final, NotRequired, TypedDict
 import msgspec
 
 from registry.background import Pace, in_background
+from registry.errors import OperationsDenied
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
 from registry.http.bodies import decode_json, json_body
 from registry.http.endpoints.kv import OVER_LIMIT, KvEntryObject, body_within, entry_json
@@ -35,6 +36,7 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import parse_options, with_origin, write
+from registry.state.base import ReadResult
 from registry.state.txn import (
     OPERATIONS_MAX,
     TOO_MANY,
@@ -150,10 +152,25 @@ class TxnObject(TypedDict):
 async def run(request: ApiRequest) -> ApiResponse:
     """Run several operations in a transaction."""
     operations = _operations(request, await _decoded(request))
+    try:
+        return await _run(request, operations)
+    except OperationsDenied as denial:
+        errors = tuple(TxnError(int(at), str(denial)) for at in denial.positions.split())
+        outcome = TxnOutcome(errors=errors)
+        if any(map(is_write, operations)):
+            return await _response(outcome)
+        return await _read_response(ReadResult(index=0, value=outcome))
+
+
+async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> ApiResponse:
     if any(map(is_write, operations)):
         command = with_origin(request, Txn(operations=operations))
         return await _response(await write(request, command))
     meta = await request.agent.read(TxnRead(operations=operations), parse_options(request))
+    return await _read_response(meta)
+
+
+async def _read_response(meta: ReadResult) -> ApiResponse:
     response = await _response(
         meta.value,
         Index=0,

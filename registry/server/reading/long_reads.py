@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeVar
 
+from registry.acl.rights import Rights
 from registry.background import Pace, in_background
 from registry.state.base import Listing, Query, Rows
 from registry.state.pages import Pages, encode_pages
@@ -114,7 +115,7 @@ async def read_on_snapshot(snapshot: Snapshot, read: Callable[[PacedReader], T])
 
 
 async def answer_on_snapshot(
-    query: Query, snapshot: Snapshot, *, takes_pages: bool
+    query: Query, snapshot: Snapshot, *, takes_pages: bool, rights: Rights | None = None
 ) -> tuple[int, Any]:
     """Run `query` on a snapshot in the background and return index and value, like `Query.run`.
 
@@ -127,10 +128,10 @@ async def answer_on_snapshot(
             return Pages(type(query), reader.pace.through(pieces, items_per_look=1))
 
         if takes_pages and isinstance(query, Listing):
-            rows = Rows(query.rows(reader))
+            rows = Rows(query.rows(reader) if rights is None else query.rows_as(rights, reader))
             pages = paged(rows)
             return rows.index, pages
-        index, value = query.run(reader)
+        index, value = query.run(reader) if rights is None else query.run_as(rights, reader)
         if takes_pages and isinstance(value, list):
             return index, paged(_drained(value))
         return index, value

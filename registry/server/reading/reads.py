@@ -9,18 +9,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import cached_property
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
+from registry.acl.rights import ALL_RIGHTS
 from registry.errors import NoLeader, StorageError
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
 from registry.server.reading.summaries import Summaries
+from registry.state.access.catalog import reads_whole_catalog
+from registry.state.acl.grants import RIGHTS_TOPIC
 from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine
+from registry.state.recent import ChangedAfter
 from registry.state.search import KvSearch
+from registry.state.topics import Waiter
 from registry.tasks import is_set_within
+
+if TYPE_CHECKING:
+    from registry.server.access.gate import Clearance, Gate
 
 
 class ReadGate(Protocol):
@@ -46,7 +54,16 @@ class ReadGate(Protocol):
 class Reads:
     """Answers queries from one state machine when consensus allows it."""
 
-    def __init__(self, machine: StateMachine, gate: ReadGate, *, hold_timeout_s: float) -> None:
+    def __init__(
+        self,
+        machine: StateMachine,
+        gate: ReadGate,
+        *,
+        hold_timeout_s: float,
+        access: Gate | None = None,
+    ) -> None:
+        """`access` is None while access control is off."""
+        self._access = access
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
         self._summaries = Summaries(machine)
@@ -62,23 +79,24 @@ class Reads:
         """Created by the first search, because it follows every write from then on."""
         return Searches(self._machine)
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
 
         A blocking read ends when the result changes, at its deadline (with the unchanged answer),
         or when it is cancelled. It also ends when the whole state is replaced.
 
         Raises `NotLeader` if another server has to answer, also during the wait. Raises `NoLeader`
-        if this server could not confirm its leadership within the hold time.
+        if this server could not confirm its leadership within the hold time. Raises
+        `PermissionDenied`, also as soon as a waiting token loses its right.
         """
         if not options.min_index:
-            return await self._answer(query, options)
+            return await self._answer(query, options, token)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_ms / 1000
         generation = self._machine.generation
         while True:
             with self._machine.topics.waiting(query.topics(self._machine.reader)) as waiter:
-                result = await self._answer(query, options)
+                result = await self._answer(query, options, token)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
                 if result.index > options.min_index or left <= 0 or restored:
@@ -86,16 +104,37 @@ class Reads:
                 self.blocking += 1
                 try:
                     # After a timeout, one last round returns the unchanged answer.
-                    await is_set_within(waiter.event, left)
+                    if self._access is None:
+                        await is_set_within(waiter.event, left)
+                    else:
+                        await self._sleep(self._access, query, token, waiter, deadline)
                 finally:
                     self.blocking -= 1
 
-    async def _answer(self, query: Query, options: ReadOptions) -> ReadResult:
+    async def _sleep(
+        self, access: Gate, query: Query, token: str, data: Waiter, deadline: float
+    ) -> None:
+        """Wait for the query's topics, and check the token when rights change or it expires.
+
+        The query does not run for that: otherwise each login would repeat all blocking reads.
+        """
+        now_s = asyncio.get_running_loop().time
+        first = access.admit(query, token)
+        with self._machine.topics.waiting((*data.topics, RIGHTS_TOPIC)) as either:
+            while not data.event.is_set() and now_s() < deadline:
+                clearance = access.admit(query, token)
+                if clearance is not first and isinstance(query, ChangedAfter):
+                    return
+                either.event.clear()
+                await is_set_within(either.event, min(deadline - now_s(), clearance.left_s()))
+
+    async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
         while True:
             mode = await self.admit(options)
             generation = self._machine.generation
             try:
-                found = await self._run(query, options)
+                clearance = None if self._access is None else self._access.admit(query, token)
+                found = await self._run(query, options, clearance)
             except StorageError as cause:
                 self.on_failure(cause)
                 raise
@@ -103,22 +142,37 @@ class Reads:
                 return self._result(mode, *found)
             # The whole state was replaced meanwhile, so the indexes read before are meaningless.
 
-    async def _run(self, query: Query, options: ReadOptions) -> tuple[int, Any]:
+    async def _run(
+        self, query: Query, options: ReadOptions, clearance: Clearance | None
+    ) -> tuple[int, Any]:
         """Return index and value, both from the moment of this call."""
+        rights = None if clearance is None else clearance.rights
         if isinstance(query, MemoryQuery):
-            return query.find(self._machine, self._gate.cluster_id)
+            if clearance is None:
+                return query.find(self._machine, self._gate.cluster_id)
+            # Other rights show another state, so a client that follows changes has to start again.
+            view_id = self._gate.cluster_id + clearance.fingerprint()
+            return query.find_as(clearance.rights, self._machine, view_id)
         if isinstance(query, KvSearch):
-            return await self._searches.find(query)
-        if isinstance(query, SumUpServices) and not query.name:
+            return await self._searches.find(query, rights or ALL_RIGHTS)
+        if (
+            isinstance(query, SumUpServices)
+            and not query.name
+            and reads_whole_catalog(rights or ALL_RIGHTS)
+        ):
             index, pages = await self._summaries.find()
             return index, pages if options.takes_pages else list(pages.rows())
         self._first_slice.begin()
         try:
-            return query.run(self._first_slice)
+            if rights is None:
+                return query.run(self._first_slice)
+            return query.run_as(rights, self._first_slice)
         except TakesLong:
             # Taken in the same turn of the event loop as the admission, so it is equally fresh.
             snapshot = self._machine.snapshot()
-        return await answer_on_snapshot(query, snapshot, takes_pages=options.takes_pages)
+        return await answer_on_snapshot(
+            query, snapshot, takes_pages=options.takes_pages, rights=rights
+        )
 
     def _result(self, mode: str, index: int, value: Any) -> ReadResult:
         stale = mode == "stale"

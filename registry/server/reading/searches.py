@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.server.reading.long_reads import PacedReader, read_on_snapshot
 from registry.state.kv import table_index
 from registry.state.machine import StateMachine
@@ -48,7 +49,7 @@ class Searches:
         self._since = 0
         machine.topics.listen(self._record_changes)
 
-    async def find(self, query: KvSearch) -> tuple[int, SearchHits]:
+    async def find(self, query: KvSearch, rights: Rights = ALL_RIGHTS) -> tuple[int, SearchHits]:
         """Return the index and the matches, no older than this call."""
         async with self._reading:
             try:
@@ -59,7 +60,7 @@ class Searches:
 
         def find(reader: PacedReader) -> tuple[int, SearchHits]:
             paced = reader.pace.through(parts, items_per_look=_PARTS_PER_LOOK)
-            return table_index(reader), search(query, paced, reader)
+            return table_index(reader), search(query, paced, reader, rights)
 
         return await read_on_snapshot(self._machine.snapshot(), find)
 

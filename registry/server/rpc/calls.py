@@ -23,16 +23,20 @@ from typing import IO, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, g
 
 import msgspec
 
+from registry.acl.rights import Rights
 from registry.background import in_background
 from registry.errors import RegistryError, RemoteProtocolError
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import PeersAnswer
+from registry.state.access import any_token, has_right, needs, servers_only, validate_declared
 from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
+from registry.state.prepared import ExecuteQuery, Execution
 from registry.state.results import decode_result
+from registry.storage.store import Reader
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
@@ -100,6 +104,22 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
     """A request to a server. Its fields are the body of the message; `T` is the answer's type."""
 
     method: ClassVar[str]
+
+    #: Whether an unknown token counts as one without rights, instead of being refused.
+    ignores_token: ClassVar[bool] = False
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        if "method" in vars(cls):
+            validate_declared(cls, Call, "authorize")
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        """Raise `PermissionDenied` unless the token may ask this (`registry.state.access`)."""
+        raise NotImplementedError
+
+    def visible(self, rights: Rights, value: T) -> T:
+        """The part of the answer that the token may see."""
+        return value
 
     @property
     def repeatable(self) -> bool:
@@ -187,6 +207,14 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
     """Asks any server about the cluster."""
 
     method = "facts"
+    authorize = any_token
+    ignores_token = True
+
+    def visible(self, rights: Rights, value: ServerFacts) -> ServerFacts:
+        """The addresses are public. The configuration is for operators, and for snapshots."""
+        if has_right(rights, "acl", "", "write") or rights.allows("operator", "", "read"):
+            return value
+        return msgspec.structs.replace(value, configuration=[])
 
 
 class RemoveCall(LeaderCall[None], frozen=True, array_like=True):
@@ -197,11 +225,22 @@ class RemoveCall(LeaderCall[None], frozen=True, array_like=True):
     """
 
     method = "remove-server"
+    authorize = needs("operator", "write")
     repeatable = False
     fields_min = 2
 
     server_id: str = ""
     comes_back: bool = False
+
+
+class LeavingCall(Call[bool], frozen=True, array_like=True):
+    """Asks whether this is the server and it has requested its removal, which needs no token."""
+
+    method = "leaving"
+    authorize = any_token
+    ignores_token = True
+
+    server_id: str
 
 
 class TransferCall(LeaderCall[None], frozen=True, array_like=True):
@@ -211,6 +250,7 @@ class TransferCall(LeaderCall[None], frozen=True, array_like=True):
     """
 
     method = "transfer-leader"
+    authorize = needs("operator", "write")
     repeatable = False
     fields_min = 2
 
@@ -221,6 +261,7 @@ class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
     """Asks for the health of all servers as the leader sees it."""
 
     method = "autopilot"
+    authorize = needs("operator", "read")
 
 
 class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):
@@ -230,6 +271,8 @@ class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):
     """
 
     method = "raft.peers"
+    authorize = any_token
+    ignores_token = True
 
     confirmed: bool = False
 
@@ -254,6 +297,9 @@ class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
     key: bytes = b""
     relay_factor: int = 0
 
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.validate("keyring", "", "read" if self.operation is KeyOperation.LIST else "write")
+
 
 # Calls about other datacenters
 
@@ -269,6 +315,8 @@ class DatacentersCall(Call[list[DatacenterServers]], frozen=True, array_like=Tru
     """Asks for the datacenters that a server knows, nearest first; empty without a WAN pool."""
 
     method = "datacenters"
+    authorize = any_token
+    ignores_token = True
 
 
 class RelayCall(Call[bytes], frozen=True, array_like=True):
@@ -279,6 +327,8 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
     """
 
     method = "relay"
+    authorize = any_token  # the other datacenter checks the token in `content`
+    ignores_token = True
 
     datacenter: str
     relayed: str  # the method of the call itself
@@ -291,10 +341,26 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
         return self.waits_ms / 1000
 
 
+class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
+    """Runs a prepared query in one of its failover datacenters, with the token in its definition.
+
+    A server does this for the agent, because that token must not leave the servers.
+    """
+
+    method = "query-failover"
+    authorize = any_token
+    ignores_token = True
+
+    query: ExecuteQuery = ExecuteQuery(name="")
+    datacenter: str = ""
+    mode: str = "default"  # of consistency
+
+
 class FireCall(Call[None], frozen=True, array_like=True):
     """A user event for all agents of the server's datacenter. `payload` is encoded as in gossip."""
 
     method = "fire"
+    authorize = needs("event", "write", "name")
     repeatable = False
 
     name: str
@@ -315,6 +381,7 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
     """Makes a server execute a command. The answer is the result of the command."""
 
     method = WRITE
+    authorize = servers_only  # not used: the gate checks the command
     repeatable = False
 
     command: Command
@@ -364,6 +431,7 @@ class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
     """
 
     method = READ
+    authorize = servers_only  # not used: the gate checks the query
 
     query: Query
     options: ReadOptions
@@ -424,6 +492,7 @@ class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
     """Asks for a dump of the leader's state, with all writes committed before the call."""
 
     method = "dump-open"
+    authorize = needs("acl", "write")
     takes_s = DUMP_LIMIT_S
 
     async def send(self, target: CallTarget) -> StateDump:

@@ -88,8 +88,8 @@ class ServerCalls:
         except Corrupt as problem:
             # These bytes come from the caller, not from our log, so this server need not stop.
             raise RemoteProtocolError(str(problem)) from problem
-        carry_out = self._server.propose if call.hop else self._server.write
-        return encode_result(await carry_out(command))
+        carry_out = self._server.write_here if call.hop else self._server.write
+        return encode_result(await carry_out(command, token))
 
     async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.decode(body, calls.ReadCall)
@@ -97,8 +97,8 @@ class ServerCalls:
             query = decode_query(call.query)
         except Corrupt as problem:
             raise RemoteProtocolError(str(problem)) from problem
-        read = self._server.reads.read if call.hop else self._server.read
-        result = await read(query, msgspec.structs.replace(call.options, takes_pages=True))
+        read = self._server.read_here if call.hop else self._server.read
+        result = await read(query, msgspec.structs.replace(call.options, takes_pages=True), token)
         value, handle = b"", 0
         if not isinstance(result.value, Pages):
             value = encode_result(result.value)

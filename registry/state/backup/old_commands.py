@@ -10,6 +10,9 @@ import hashlib
 
 import msgspec
 
+from registry.state.access import (
+    needs,
+)
 from registry.state.backup.restore import APPLIED, CONFLICT, OLD_PIECES
 from registry.state.base import Command, Refused, Transaction
 from registry.state.tables import rows_under
@@ -30,6 +33,8 @@ class StageRestore(Command, frozen=True, kw_only=True, tag="restore-stage"):
     number: Unsigned
     pairs: bytes
 
+    authorize = needs("acl", "write")
+
     def apply(self, tx: Transaction) -> None:
         if self.number == 0:
             _drop(tx, OLD_PIECES)
@@ -41,6 +46,8 @@ class FinishRestore(Command, frozen=True, kw_only=True, tag="restore-finish"):
 
     count: Unsigned
     sha256: str
+
+    authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> Refused | None:
         pieces = [value for _, value in rows_under(tx, OLD_PIECES)]

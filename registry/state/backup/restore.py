@@ -34,6 +34,9 @@ import msgspec
 
 from registry.background import Pace
 from registry.errors import StorageError
+from registry.state.access import (
+    needs,
+)
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
 from registry.state.backup.rows import INDEX_MAX, RowReader
 from registry.state.base import Command, Refused, Transaction
@@ -129,6 +132,8 @@ class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
     number: Unsigned
     data: bytes
 
+    authorize = needs("acl", "write")
+
     def apply(self, tx: Transaction) -> Refused | None:
         known = restore_progress(tx)
         if self.number == 0:
@@ -149,6 +154,8 @@ class DropRestore(Command, frozen=True, kw_only=True, tag="restore-drop"):
     level: ClassVar[int] = 2
 
     digest: bytes
+
+    authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> None:
         known = restore_progress(tx)
@@ -176,6 +183,8 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
 
     digest: bytes
     highest_index: Unsigned = 0
+
+    authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> Refused | None:  # `Restores.switch` returns None
         return Refused("a restore cannot be part of another command")

@@ -22,7 +22,18 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from registry.acl.rights import Rights
+from registry.errors import Rejected
 from registry.state import sessions
+from registry.state.access import (
+    has_right,
+)
+from registry.state.access.catalog import (
+    validate_check_write,
+    validate_node_write,
+    validate_owner_write,
+    validate_service_write,
+)
 from registry.state.base import Command, Refused, Transaction
 from registry.state.catalog import coordinates, orders
 from registry.state.catalog.records import (
@@ -61,7 +72,7 @@ from registry.state.catalog.records import (
 )
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.state.topics import table_topic
-from registry.storage.store import prefix_stop
+from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import (
     CRITICAL,
     SERF_CHECK_ID,
@@ -97,6 +108,18 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     service: Service | None = None
     checks: tuple[Check, ...] = ()
 
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        if refused := node_refusal(self.node, self.id):  # Consul reports this first
+            raise Rejected(refused.reason)
+        if not (self.service or self.checks) or self._changed_node(reader) is not None:
+            validate_node_write(rights, reader, self.node, self.id)
+        beside = []
+        if self.service is not None:
+            validate_service_write(rights, reader, self.node, self.service)
+            beside.append(fold(self.service.id or self.service.name))
+        for check in self.checks:
+            validate_check_write(rights, reader, self.node, check, beside)
+
     def apply(self, tx: Transaction) -> bool | Refused:
         if refused := node_refusal(self.node, self.id):
             return refused
@@ -104,8 +127,9 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             return Refused("Must provide address if SkipNodeUpdate is not set")
         return self._apply_node(tx) or self._apply_service(tx) or self._apply_checks(tx) or True
 
-    def _apply_node(self, tx: Transaction) -> Refused | None:
-        existing = get_node(tx, self.node)
+    def _changed_node(self, reader: Reader) -> Node | None:
+        """The node to write, or None if the stored one stays."""
+        existing = get_node(reader, self.node)
         tagged_addresses, meta = self.tagged_addresses, self.node_meta
         if existing is not None and self.keep_node_details:
             tagged_addresses, meta = existing.tagged_addresses, existing.meta
@@ -119,7 +143,11 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         )
         if existing is not None and (self.skip_node_update or _is_same(node, existing)):
             return None
-        refused = set_node(tx, node)
+        return node
+
+    def _apply_node(self, tx: Transaction) -> Refused | None:
+        node = self._changed_node(tx)
+        refused = None if node is None else set_node(tx, node)
         return refused and Refused(f"failed inserting node: {refused.reason}")
 
     def _apply_service(self, tx: Transaction) -> Refused | None:
@@ -156,6 +184,22 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     service_id: str = ""
     check_id: str = ""
 
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        """Write on the node is enough to remove anything on it."""
+        owner = ""
+        if not has_right(rights, "node", self.node, "write"):
+            check = get_check(reader, self.node, self.check_id)
+            owner = self.service_id or (check.service_id if check else "")
+            is_unknown = (
+                not get_service(reader, self.node, owner)
+                if self.service_id
+                else self.check_id and not check
+            )
+            if is_unknown and not rights.allows("node", self.node, "write"):
+                kind = "service" if self.service_id else "check"
+                raise Rejected(f"Unknown {kind} '{self.service_id or self.check_id}'")
+        validate_owner_write(rights, reader, self.node, owner)
+
     def apply(self, tx: Transaction) -> bool | Refused:
         if not self.node:
             return Refused("Must provide node")
@@ -181,6 +225,9 @@ class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
     service_id: str = ""
     kind: str
     reason: str = ""
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_owner_write(rights, reader, self.node, self.service_id)
 
     def apply(self, tx: Transaction) -> int | Refused:
         node = get_node(tx, self.node)

@@ -12,6 +12,17 @@ from typing import Any
 
 import msgspec
 
+from registry.acl.rights import Rights
+from registry.state.access import (
+    any_token,
+    rows_where,
+    unfiltered,
+)
+from registry.state.access.catalog import (
+    may_read_node,
+    validate_node_write,
+    validate_on_node,
+)
 from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.catalog.records import fold, get_node
 from registry.state.tables import Table
@@ -42,6 +53,10 @@ class UpdateCoordinates(Command, tag="coordinate-update", frozen=True, kw_only=T
 
     updates: tuple[NodeCoordinate, ...]
 
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        for update in self.updates:
+            validate_node_write(rights, reader, update.node)
+
     def apply(self, tx: Transaction) -> bool:
         for update in self.updates:
             if get_node(tx, update.node) is not None:
@@ -63,6 +78,9 @@ class ListCoordinates(Query, tag="coordinate-nodes", frozen=True, kw_only=True):
 
     waits_for = (table_topic("coordinates"),)
 
+    authorize = any_token
+    visible = rows_where(may_read_node)
+
     def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         return max_index(reader, _INDEX), list(COORDINATES.scan(reader))
 
@@ -71,6 +89,11 @@ class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
     """The coordinates of one node, one per segment: `list[NodeCoordinate]`, empty if unknown."""
 
     node: str
+
+    visible = unfiltered
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_on_node(rights, reader, "node", self.node, "read")
 
     def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         return max_index(reader, _INDEX), list(COORDINATES.scan(reader, fold(self.node)))

@@ -13,6 +13,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from registry.state.access import (
+    any_token,
+    rows_where,
+)
+from registry.state.access.catalog import (
+    may_read_check,
+)
 from registry.state.base import MemoryQuery
 from registry.state.catalog.records import get_check
 
@@ -73,6 +80,9 @@ class FlappingChecks(MemoryQuery, tag="flapping-checks", frozen=True, kw_only=Tr
     """The checks that are flapping at `now_ms`, those with the most changes first."""
 
     now_ms: int
+
+    authorize = any_token
+    visible = rows_where(may_read_check)
 
     def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[FlappingCheck]]:
         found = [

@@ -5,9 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cache, lru_cache
 from itertools import groupby
+from typing import Any
 
 import msgspec
 
+from registry.acl.rights import Rights
+from registry.state.access import (
+    any_token,
+    rows_where,
+)
+from registry.state.access.catalog import (
+    may_read_check,
+    may_read_instance,
+    may_read_node,
+    may_read_service,
+)
 from registry.state.base import DiscoveryQuery, Listing, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
@@ -16,6 +28,7 @@ from registry.state.catalog.lookup import (
     has_tags,
     instance_topics,
     instances_index,
+    run_for_service,
 )
 from registry.state.catalog.records import (
     CHECKS,
@@ -65,6 +78,9 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
 
     node: str
 
+    authorize = any_token
+    visible = rows_where(may_read_check)
+
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         return max_index(reader, "checks"), list(checks_of_node(reader, self.node))
 
@@ -78,6 +94,9 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
     name: str
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
+
+    authorize = any_token
+    visible = rows_where(may_read_check)
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
@@ -94,6 +113,9 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
     state: str
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
+
+    authorize = any_token
+    visible = rows_where(may_read_check)
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         if self.state == ANY_STATE:
@@ -121,6 +143,12 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    authorize = any_token
+    visible = rows_where(may_read_instance)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
+        return run_for_service(self, self.name, rights, reader)
+
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         found = find_instances(reader, self.name, connect=self.connect)
         index = instances_index(reader, found, _TABLES, connect=self.connect)
@@ -143,6 +171,9 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
     """Every instance of every service with its checks: `list[InstanceHealth]`, by service name."""
 
     waits_for = tuple(map(table_topic, _TABLES))
+
+    authorize = any_token
+    visible = rows_where(may_read_instance)
 
     def rows(self, reader: Reader) -> Generator[InstanceHealth, None, int]:
         of_node = _node_reader(reader)
@@ -167,6 +198,19 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
     """Nodes with their services and checks: `list[NodeOverview]`. All nodes if `node` is ""."""
 
     node: str = ""
+
+    authorize = any_token
+
+    def visible(self, rights: Rights, value: list[NodeOverview]) -> list[NodeOverview]:
+        return [
+            NodeOverview(
+                row.node,
+                [each for each in row.services if may_read_service(rights, each)],
+                [each for each in row.checks if may_read_check(rights, each)],
+            )
+            for row in value
+            if may_read_node(rights, row.node)
+        ]
 
     def rows(self, reader: Reader) -> Generator[NodeOverview, None, int]:
         one = get_node(reader, self.node) if self.node else None

@@ -6,8 +6,10 @@ The lookup has functions for its index and for its topics.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Any
 
-from registry.state.base import max_index
+from registry.acl.rights import Rights
+from registry.state.base import Query, max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
@@ -72,3 +74,11 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
         return True
     have = {tag.lower() for tag in tags or ()}
     return all(tag.lower() in have for tag in wanted)
+
+
+def run_for_service(query: Query, name: str, rights: Rights, reader: Reader) -> tuple[int, Any]:
+    """`Query.run_as` for a read of one service. The index does not show if a hidden one exists."""
+    index, value = Query.run_as(query, rights, reader)
+    if value or rights.allows("service", name, "read"):
+        return index, value
+    return max_index(reader, "nodes", "services", "checks"), value

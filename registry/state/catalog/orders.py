@@ -17,8 +17,18 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from registry.acl.rights import Rights
+from registry.state.access import (
+    has_right,
+    unfiltered,
+)
+from registry.state.access.catalog import (
+    may_read_service,
+    validate_on_node,
+    writes_node,
+)
 from registry.state.base import Command, Query, Transaction, max_index
-from registry.state.catalog.records import fold, get_node
+from registry.state.catalog.records import fold, get_node, get_service
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -111,6 +121,8 @@ class EndOrders(Command, tag="order-end", frozen=True, kw_only=True):
     node: str
     indexes: tuple[Unsigned, ...]
 
+    authorize = writes_node
+
     def apply(self, tx: Transaction) -> bool:
         for order in list(ORDERS.scan(tx, fold(self.node))):
             if order.modify_index in self.indexes:
@@ -125,6 +137,8 @@ class ReportSources(Command, tag="sources-tell", frozen=True, kw_only=True):
 
     node: str
     services: dict[str, RegistrationSource]
+
+    authorize = writes_node
 
     def apply(self, tx: Transaction) -> bool:
         if get_node(tx, self.node) is None:
@@ -154,6 +168,29 @@ class OrdersOfNode(Query, tag="orders-of-node", frozen=True, kw_only=True):
     """The orders and sources of a node's agent: `AgentOrders`."""
 
     node: str
+
+    visible = unfiltered
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        validate_on_node(rights, reader, "node", self.node, "read")
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, AgentOrders]:
+        """The node's agent, which has write on the node, sees all. Others see their services."""
+        index, found = self.run(reader)
+        is_agent = has_right(rights, "node", self.node, "write")
+        if is_agent or rights.allows_all("service", "read"):
+            return index, found
+
+        def may_read(service_id: str) -> bool:
+            if (service := get_service(reader, self.node, service_id)) is None:
+                return not service_id or rights.allows("node", self.node, "write")
+            return may_read_service(rights, service)
+
+        orders = tuple(order for order in found.orders if may_read(order.service_id))
+        sources = found.sources and {
+            key: each for key, each in found.sources.items() if may_read(key)
+        }
+        return index, AgentOrders(orders=orders, sources=sources)
 
     def run(self, reader: Reader) -> tuple[int, AgentOrders]:
         sources = SOURCES.get(reader, fold(self.node))

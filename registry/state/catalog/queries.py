@@ -7,9 +7,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from typing import Any
 
 import msgspec
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import (
+    any_token,
+    rows_where,
+    unfiltered,
+)
+from registry.state.access.catalog import (
+    may_read_instance,
+    may_read_node,
+    may_read_service,
+    reads_whole_catalog,
+)
 from registry.state.base import DiscoveryQuery, Query, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
@@ -18,6 +31,7 @@ from registry.state.catalog.lookup import (
     has_tags,
     instance_topics,
     instances_index,
+    run_for_service,
 )
 from registry.state.catalog.records import (
     INSTANCES,
@@ -63,6 +77,9 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    authorize = any_token
+    visible = rows_where(may_read_node)
+
     def run(self, reader: Reader) -> tuple[int, list[Node]]:
         nodes = [node for node in NODES.scan(reader) if has_meta(node.meta, self.node_meta)]
         coordinates.sort_by_distance(reader, self.near, nodes, lambda node: node.node)
@@ -73,6 +90,13 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
     """The service names with the tags of their instances: `dict[str, list[str]]`, sorted."""
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
+
+    authorize = any_token
+
+    def visible(self, rights: Rights, value: dict[str, list[str]]) -> dict[str, list[str]]:
+        return {
+            name: tags for name, tags in value.items() if rights.allows("service", name, "read")
+        }
 
     def run(self, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         index = max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
@@ -106,6 +130,12 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    authorize = any_token
+    visible = rows_where(may_read_instance)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
+        return run_for_service(self, self.name, rights, reader)
+
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = find_instances(reader, self.name, connect=self.connect)
         index = instances_index(reader, found, connect=self.connect)
@@ -131,6 +161,14 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
     """
 
     node: str
+
+    authorize = any_token
+
+    def visible(self, rights: Rights, value: NodeServicesResult) -> NodeServicesResult | None:
+        if not may_read_node(rights, value.node):
+            return None
+        services = [each for each in value.services if may_read_service(rights, each)]
+        return NodeServicesResult(value.node, services)
 
     def run(self, reader: Reader) -> tuple[int, NodeServicesResult | None]:
         index = max_index(reader, "nodes", "services")
@@ -175,6 +213,9 @@ class ListInstances(DiscoveryQuery, tag="catalog-instances", frozen=True, kw_onl
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    authorize = any_token
+    visible = rows_where(may_read_instance)
+
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = list(_instances_on_nodes(reader, self.node_meta))
         return max_index(reader, "services", "nodes"), found
@@ -185,6 +226,17 @@ def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[S
         if has_meta(node.meta, node_meta):
             for service in services_of_node(reader, node.node):
                 yield ServiceInstance(node, service)
+
+
+def _readable(rights: Rights, reader: Reader, services: Iterable[Service]) -> Iterable[Service]:
+    if reads_whole_catalog(rights):
+        return services
+    return (
+        each
+        for each in services
+        if may_read_service(rights, each)
+        and may_read_node(rights, get_node(reader, each.node) or each)
+    )
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
@@ -208,17 +260,23 @@ class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
 
     waits_for = _TOPICS
 
+    authorize = any_token
+    visible = unfiltered
+
     def run(self, reader: Reader) -> tuple[int, Usage]:
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Usage]:
         names = set()
         kinds: Counter[str] = Counter()
         native = own = 0
-        for service in INSTANCES.scan(reader):
+        for service in _readable(rights, reader, INSTANCES.scan(reader)):
             names.add(service.name)
             kinds[service.kind] += 1
             native += bool(service.connect and service.connect.get("Native"))
             own += service.name == _OWN_SERVICE
         usage = Usage(
-            nodes=sum(1 for _ in NODES.scan(reader)),
+            nodes=sum(may_read_node(rights, node) for node in NODES.scan(reader)),
             services=len(names),
             instances=kinds.total(),
             native=native,
@@ -247,11 +305,21 @@ class FindAddress(Query, tag="address-owners", frozen=True, kw_only=True):
 
     address: str
 
+    authorize = any_token
+    visible = unfiltered
+
     def run(self, reader: Reader) -> tuple[int, AddressOwners]:
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, AddressOwners]:
         wanted = self.address.encode("utf-8", "replace")
         nodes = NODES.containing(reader, wanted)
-        services = SERVICES.containing(reader, wanted)
+        services = _readable(rights, reader, SERVICES.containing(reader, wanted))
         return max_index(reader, "nodes", "services"), AddressOwners(
-            [node.node for node in nodes if node.address == self.address],
+            [
+                node.node
+                for node in nodes
+                if node.address == self.address and may_read_node(rights, node)
+            ],
             [service.name for service in services if service.address == self.address],
         )

@@ -8,6 +8,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import (
+    any_token,
+    unfiltered,
+)
 from registry.state.base import Listing, Rows
 from registry.state.catalog.health import AllHealth, InstanceHealth, ServiceHealth
 from registry.state.catalog.lookup import instance_topics
@@ -41,13 +46,19 @@ class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
 
     name: str = ""
 
+    authorize = any_token
+    visible = unfiltered
+
     def rows(self, reader: Reader) -> Generator[ServiceSummary, None, int]:
+        return self.rows_as(ALL_RIGHTS, reader)
+
+    def rows_as(self, rights: Rights, reader: Reader) -> Generator[ServiceSummary, None, int]:
         if not self.name:
-            rows = Rows(AllHealth().rows(reader))
+            rows = Rows(AllHealth().rows_as(rights, reader))
             yield from sum_up(rows)
             return rows.index
-        index, instances = ServiceHealth(name=self.name).run(reader)
-        proxies_index, proxies = ServiceHealth(name=self.name, connect=True).run(reader)
+        index, instances = ServiceHealth(name=self.name).run_as(rights, reader)
+        proxies_index, proxies = ServiceHealth(name=self.name, connect=True).run_as(rights, reader)
         name = fold(self.name)
         others = (each for each in proxies if fold(each.service.name) != name)
         yield from (each for each in sum_up([*instances, *others]) if fold(each.name) == name)

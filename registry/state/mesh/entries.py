@@ -12,6 +12,17 @@ from typing import Any, Final
 
 import msgspec
 
+from registry.acl.rights import Need, Rights
+from registry.state.access import (
+    any_token,
+    needs,
+    rows_where,
+    unfiltered,
+    validate_stored,
+)
+from registry.state.access.catalog import (
+    may_read_instance,
+)
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.records import fold, service_topic
@@ -36,8 +47,11 @@ _INDEX = "config-entries"
 #: The kinds of configuration entries.
 ENTRY_KINDS: Final = tuple(name for name in SETTINGS if name.islower())
 
+_HIDDEN_CONFLICT = "the entries would contradict each other; the details need read on all services"
+
 #: Errors of entries that contradict each other.
 CONFLICTS = (
+    _HIDDEN_CONFLICT,
     "serviceName is required",
     "discovery chain … uses …",
     "detected circular …",
@@ -84,6 +98,33 @@ def entry_topic(kind: str, name: str) -> Topic:
     return ("config-entry", kind, fold(name))
 
 
+def write_need(kind: str, name: str) -> Need:
+    """The right to write an entry. Gateways and proxy defaults concern more than one service."""
+    if kind.startswith("service-"):
+        return Need("service", name, "write")
+    return Need("operator", "", "write")
+
+
+def _validate_write(rights: Rights, reader: Reader, kind: str, name: str) -> None:
+    if (need := write_need(kind, name)).resource == "service":
+        _validate_service(rights, reader, kind, name, "write")
+    else:
+        rights.validate(*need)
+
+
+def _validate_service(rights: Rights, reader: Reader, kind: str, name: str, access: str) -> None:
+    rights.validate("service", name, access)
+    if (stored := ENTRIES.get(reader, kind, fold(name))) is not None and stored.name != name:
+        validate_stored(rights, "service", stored.name, access)
+
+
+def _without_other_services(self: Command, rights: Rights, value: Any) -> Any:
+    """Hide the text of a contradiction: it may name any service of a discovery chain."""
+    if isinstance(value, Refused) and not rights.allows_all("service", "read"):
+        return Refused(_HIDDEN_CONFLICT)
+    return value
+
+
 class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
     """Create or replace an entry. Returns True, or False if `cas_index` is not its ModifyIndex.
 
@@ -97,6 +138,13 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
     settings: dict[str, Any]
     cas_index: Unsigned | None = None
     must_fit: bool = False
+
+    visible = _without_other_services
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        _validate_write(rights, reader, self.kind, self.name)
+        for name in sorted(destination_services(self.kind, self.name, self.settings)):
+            rights.validate("service", name, "read")
 
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = ENTRIES.get(tx, self.kind, fold(self.name))
@@ -169,6 +217,11 @@ class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True)
     kind: str
     name: str
     must_fit: bool = False
+
+    visible = _without_other_services
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        _validate_write(rights, reader, self.kind, self.name)
 
     def apply(self, tx: Transaction) -> bool | Refused:
         if ENTRIES.get(tx, self.kind, fold(self.name)) is None:
@@ -243,6 +296,12 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     kind: str
     name: str
 
+    visible = unfiltered
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        if self.kind != "proxy-defaults":
+            _validate_service(rights, reader, self.kind, self.name, "read")
+
     def run(self, reader: Reader) -> tuple[int, ConfigEntry | None]:
         return max_index(reader, _INDEX), ENTRIES.get(reader, self.kind, fold(self.name))
 
@@ -256,6 +315,13 @@ class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
     waits_for = (table_topic("config-entries"),)
 
     kind: str
+
+    authorize = any_token
+    visible = rows_where(
+        lambda rights, row: (
+            row.kind == "proxy-defaults" or rights.allows("service", row.name, "read")
+        )
+    )
 
     def run(self, reader: Reader) -> tuple[int, list[ConfigEntry]]:
         return max_index(reader, _INDEX), list(ENTRIES.scan(reader, self.kind))
@@ -282,6 +348,13 @@ class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only
     waits_for = (table_topic("config-entries"),)
 
     gateway: str
+
+    authorize = needs("service", "read", "gateway")
+    visible = rows_where(
+        lambda rights, row: all(
+            rights.allows("service", name, "read") for name in (row.gateway, row.service)
+        )
+    )
 
     def run(self, reader: Reader) -> tuple[int, list[GatewayService]]:
         return max_index(reader, _INDEX), list(services_of_gateway(reader, self.gateway))
@@ -331,6 +404,13 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
     passing_only: bool = False
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    authorize = any_token
+
+    def visible(self, rights: Rights, value: list[InstanceHealth]) -> list[InstanceHealth]:
+        if not rights.allows("service", self.service, "read"):
+            return []
+        return [each for each in value if may_read_instance(rights, each)]
+
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         return _health_by_entries(reader, self._gateways(reader))
 
@@ -349,6 +429,9 @@ class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
     """The instances of the services behind a gateway: `list[InstanceHealth]`, by service name."""
 
     gateway: str
+
+    authorize = any_token
+    visible = rows_where(may_read_instance)
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         return _health_by_entries(reader, self._services(reader))

@@ -1,0 +1,118 @@
+"""Finds the rights of a token in this server's state, and checks queries and calls against them.
+
+Rights are compiled once per token. After each change that can alter rights, the next request of a
+token reads its grant again, and compiles it only if it differs.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+import zlib
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from registry.acl.rights import NO_RIGHTS, Rights
+from registry.errors import TokenNotFound
+from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
+from registry.state.base import Query, WriteOrigin
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.machine import StateMachine
+from registry.state.prepared import ExecuteQuery
+from registry.state.recent import ChangedAfter
+from registry.state.search import KvSearch
+from registry.state.topics import ALL, Topic
+
+#: Tokens whose rights are kept; the oldest is dropped. Unknown tokens are never kept.
+TOKENS_MAX: Final = 8192
+
+
+@dataclass(slots=True)
+class Clearance:
+    """The rights of one token. The gate returns the same object while the grant is the same."""
+
+    rights: Rights
+    grant: Grant | None = None
+    ends_s: float = 0.0  # since 1970; 0 = never
+    origin: WriteOrigin | None = None  # for writes that have none
+    version: int = -1  # of the gate, when it last read the grant
+
+    def left_s(self) -> float:
+        return self.ends_s - time.time() if self.ends_s else math.inf
+
+    def fingerprint(self) -> str:
+        """Hexadecimal digits that change with the grant, and are the same on all servers."""
+        return f"{zlib.crc32(msgspec.msgpack.encode(self.grant)):08x}"
+
+
+_UNKNOWN: Final = Clearance(NO_RIGHTS)
+
+
+class Gate:
+    """The gate of one server with access control."""
+
+    def __init__(
+        self, machine: StateMachine, *, datacenter: str, default_policy: str, key_list_policy: bool
+    ) -> None:
+        self._reader = machine.reader
+        self._datacenter = datacenter
+        self._default_policy = default_policy
+        self._key_list_policy = key_list_policy
+        self._known: dict[str, Clearance] = {}
+        self._version = 0
+        machine.topics.listen(self._note_changes)
+
+    def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if RIGHTS_TOPIC in topics or ALL in topics:
+            self._version += 1
+
+    def clearance(self, token: str, ignores_token: bool = False) -> Clearance:
+        """The current rights of a token. Raises `TokenNotFound`, unless `ignores_token`."""
+        known = self._known.get(token)
+        if known is None or known.version != self._version:
+            known = self._look_up(token)
+        if known is not None and not (known.ends_s and known.ends_s <= time.time()):
+            return known
+        if ignores_token:
+            return _UNKNOWN
+        raise TokenNotFound
+
+    def _look_up(self, token: str) -> Clearance | None:
+        known = self._known.pop(token, None)
+        grant = grant_of(self._reader, token)
+        if grant is None:
+            return None
+        if known is None or known.grant != grant:
+            known = self.compile(grant)
+        known.version = self._version
+        if len(self._known) >= TOKENS_MAX:
+            del self._known[next(iter(self._known))]
+        self._known[token] = known
+        return known
+
+    def compile(self, grant: Grant) -> Clearance:
+        rights = rights_of(grant, self._default_policy, self._datacenter)
+        return Clearance(
+            rights, grant, grant.expires_ms / 1000, WriteOrigin(accessor=grant.accessor)
+        )
+
+    def admit(self, query: Query, token: str) -> Clearance:
+        """The rights with which a query runs. Raises `PermissionDenied`."""
+        if type(query) is ExecuteQuery:
+            token = query.captured_token(self._reader) or token
+        clearance = self.clearance(token, query.ignores_token)
+        query.authorize(clearance.rights, self._reader)
+        if self._key_list_policy:
+            for prefix in _listed_prefixes(query):
+                clearance.rights.validate("key", prefix, "list")
+        return clearance
+
+
+def _listed_prefixes(query: Query) -> list[bytes]:
+    if isinstance(query, KvList | KvKeys | KvSearch):
+        return [query.prefix]
+    if isinstance(query, ChangedAfter):
+        return [part.name for part in query.parts if part.kind == "prefix"]
+    return []

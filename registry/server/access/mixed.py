@@ -1,0 +1,46 @@
+"""Keeps a server without access control from opening a cluster that has it.
+
+Such a server holds the same state as the others and cannot check any token. As a follower it leaves
+all answers to the leader. As the leader it refuses them.
+"""
+
+from __future__ import annotations
+
+from registry.errors import PermissionDenied
+from registry.server.members import server_of
+from registry.state.acl.tables import acl_index
+from registry.storage.store import Reader
+from registry.values.members import Member
+
+
+class OtherGates:
+    """Which other servers have access control, as their gossip tags say."""
+
+    def __init__(self, node: str, reader: Reader) -> None:
+        self._node, self._reader = node, reader
+        #: The names of the servers with access control.
+        self.enforcing: set[str] = set()
+        self._open_ids: dict[str, str] = {}  # of the others, by name
+
+    def member_changed(self, member: Member) -> None:
+        self.enforcing.discard(member.name)
+        self._open_ids.pop(member.name, None)
+        server = server_of(member)
+        if server is None or member.status.is_gone or member.name == self._node:
+            return
+        if member.tags.get("acls", "0") == "0":
+            self._open_ids[member.name] = server.id
+        else:
+            self.enforcing.add(member.name)
+
+    def allow_stale_reads(self) -> bool:
+        """Whether a follower may answer itself. Raft may reach it before gossip does."""
+        return (bool(self._open_ids) and not self.enforcing) or not acl_index(self._reader)
+
+    def validate_open(self) -> None:
+        """Raise `PermissionDenied` if the cluster has tokens and another server checks them."""
+        if self.enforcing and acl_index(self._reader):
+            raise PermissionDenied(
+                "Permission denied: the answering server has access control off, but others have "
+                "it on; set acl.enabled alike on all servers"
+            )

@@ -1,0 +1,82 @@
+"""Short declarations of the rights that commands, queries and calls need.
+
+    class ListNodes(Query):
+        authorize = any_token
+        visible = rows_where(may_read_node)
+
+`catalog` has the rules for nodes, services and checks. `rechecked` repeats a check in `apply`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from registry.acl.rights import Decision, Need, Rights
+from registry.errors import PermissionDenied
+from registry.storage.store import Reader
+
+
+def validate_declared(kind: type, base: type, *methods: str) -> None:
+    """Raise `TypeError` if `kind` only inherits one of the methods from `base`."""
+    for name in methods:
+        if getattr(kind, name) is getattr(base, name):
+            raise TypeError(f"{kind.__name__} must declare `{name}`: see {__name__}")
+
+
+# Declarations of `authorize`
+
+
+def any_token(self: Any, rights: Rights, reader: Reader) -> None:
+    """Each known token may ask, also the anonymous one."""
+
+
+def servers_only(self: Any, rights: Rights, reader: Reader) -> None:
+    """No token may ask. A server's own duties do not pass the gate."""
+    raise PermissionDenied
+
+
+def needs(resource: str, access: str, field: str = "") -> Callable[..., None]:
+    """One right is needed. `field` is the field with the name, if the resource has names."""
+
+    def authorize(self: Any, rights: Rights, reader: Reader) -> None:
+        name = getattr(self, field) if field else ""
+        if not rights.allows(resource, name, access):  # not `validate`: saves a call in each read
+            text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+            raise PermissionDenied(decision=rights.explain(Need(resource, text, access)))
+
+    return authorize
+
+
+def has_right(rights: Rights, resource: str, name: str, access: str) -> bool:
+    """Like `Rights.allows`, for a right that the request does not need. It is not recorded."""
+    return rights.explain(Need(resource, name, access)).allowed
+
+
+def validate_stored(rights: Rights, resource: str, name: str, access: str) -> None:
+    """Like `Rights.validate`, for a name that comes from the state and not from the caller.
+
+    The error has the name and the rule only if the token may read that name.
+    """
+    if has_right(rights, resource, name, "read"):
+        rights.validate(resource, name, access)
+    elif not rights.allows(resource, name, access):
+        need = Need(resource, "<hidden>", access)
+        raise PermissionDenied(decision=Decision(need, False, rights.accessor, "", ""))
+
+
+# Declarations of `visible`
+
+
+def unfiltered(self: Any, rights: Rights, value: Any) -> Any:
+    """The value needs no filter: `authorize` covers all of it, or the query filters as it reads."""
+    return value
+
+
+def rows_where(may_read: Callable[[Rights, Any], bool]) -> Callable[..., Any]:
+    """The value is a list, of which only the readable rows remain."""
+
+    def visible(self: Any, rights: Rights, value: list[Any]) -> list[Any]:
+        return [row for row in value if may_read(rights, row)]
+
+    return visible

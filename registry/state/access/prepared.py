@@ -1,0 +1,45 @@
+"""The rights for prepared queries. A query without a name is protected only by its secret id."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
+from registry.state.access import has_right, validate_stored
+from registry.values.prepared_query import PreparedQuery
+
+#: Shown instead of a token.
+HIDDEN_TOKEN = "<hidden>"
+
+
+def has_name(query: PreparedQuery) -> bool:
+    """Whether rules apply to the query. The name of a template may be empty."""
+    return bool(query.name or query.template.type)
+
+
+def validate_query_write(rights: Rights, new: PreparedQuery | None, stored: object = None) -> None:
+    if new is not None and has_name(new):
+        rights.validate("query", new.name, "write")
+    if isinstance(stored, PreparedQuery) and has_name(stored):
+        validate_stored(rights, "query", stored.name, "write")
+
+
+def one_query(self: Any, rights: Rights, value: PreparedQuery) -> PreparedQuery:
+    """A declaration of `visible`. Raises `PermissionDenied` if the query may not be read."""
+    if has_name(value):
+        validate_stored(rights, "query", value.name, "read")
+    return value if has_right(rights, "acl", "", "write") else without_token(value)
+
+
+def listed_queries(self: Any, rights: Rights, value: list[PreparedQuery]) -> list[PreparedQuery]:
+    """A declaration of `visible`. Only acl write shows tokens, and queries without a name."""
+    if has_right(rights, "acl", "", "write"):
+        return value
+    named = filter(has_name, value)
+    return [without_token(each) for each in named if rights.allows("query", each.name, "read")]
+
+
+def without_token(query: PreparedQuery) -> PreparedQuery:
+    return replace(query, token=HIDDEN_TOKEN) if query.token else query

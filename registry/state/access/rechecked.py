@@ -1,0 +1,86 @@
+"""Closes the gap between the leader's check of a command and its `apply`.
+
+Some commands need rights that depend on the state: replacing a service id needs write on its
+current service. Another command may be applied after the check and give that id to a foreign
+service. So the leader puts the rights that it has checked into the log, and `apply` refuses the
+command if it needs other rights by then. The leader then checks it again.
+
+Therefore `authorize` of these commands is part of `apply`: a change of it needs a new tag.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from registry.acl.rights import Decision, Need, Rights
+from registry.errors import Rejected
+from registry.state.access import servers_only
+from registry.state.base import Command, Refused, Transaction
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.prepared import DeleteQuery, UpdateQuery
+from registry.state.txn import Txn
+
+#: The commands whose rights depend on records that can get another owner.
+Contested = Register | Deregister | GiveOrder | Txn | UpdateQuery | DeleteQuery
+
+OVERTAKEN: Final = Refused("another write changed the same record meanwhile; retry", "conflict")
+
+
+class CheckedRights(Rights):
+    """Passes each question on to `rights`, and collects the names that may be written."""
+
+    __slots__ = ("_rights", "writes")
+
+    def __init__(self, rights: Rights) -> None:
+        super().__init__(accessor=rights.accessor)
+        self._rights = rights
+        self.writes: set[str] = set()
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        allowed = self._rights.allows(resource, name, access)
+        if allowed and resource != "key":  # rights on keys never depend on the state
+            self.writes.add(f"{resource}:{name!s}")
+        return allowed
+
+    def explain(self, need: Need) -> Decision:
+        return self._rights.explain(need)
+
+
+class _LoggedRights(Rights):
+    __slots__ = ("_writes",)
+
+    def __init__(self, writes: tuple[str, ...]) -> None:
+        super().__init__()
+        self._writes = frozenset(writes)
+
+    def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, None]:
+        return resource == "key" or f"{resource}:{name!s}" in self._writes, None
+
+
+class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
+    """Apply `command` if it needs no rights but `writes`. Returns its result, or `OVERTAKEN`."""
+
+    level: ClassVar[int] = 4
+
+    command: Contested
+    writes: tuple[str, ...]  # such as "service:web"
+
+    authorize = servers_only
+
+    @classmethod
+    def around(cls, stamped: Any, writes: set[str]) -> Rechecked:
+        return cls(
+            command=msgspec.structs.replace(stamped, origin=None),
+            writes=tuple(sorted(writes)),
+            now_ms=stamped.now_ms,
+            origin=stamped.origin,
+        )
+
+    def apply(self, tx: Transaction) -> Any:
+        try:
+            self.command.authorize(_LoggedRights(self.writes), tx)
+        except Rejected:
+            return OVERTAKEN
+        return self.command.apply(tx)
