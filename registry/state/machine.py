@@ -53,7 +53,7 @@ from registry.state.catalog.flapping import StatusChanges
 from registry.state.changes import ChangeJournal
 from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
-from registry.state.times import note_time
+from registry.state.times import GAP_MS, note_time
 from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
@@ -235,6 +235,9 @@ class StateMachine:
         self.restores = Restores(store)
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
+        #: The last time in `registry.state.times`, which saves a read for each command. None after
+        #: the state was replaced.
+        self._noted_ms: int | None = None
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
         #: The times of recent status changes of checks.
@@ -330,7 +333,10 @@ class StateMachine:
         if isinstance(result, Refused):
             tx.undo()
             return result
-        note_time(tx)
+        if isinstance(command, old_commands.FinishRestore):
+            self._noted_ms = None
+        if self._noted_ms is None or abs(tx.now_ms - self._noted_ms) >= GAP_MS:
+            self._noted_ms = note_time(tx)
         if tx.status_changes:
             self.status_changes.note(tx.status_changes, tx.now_ms)
         if self.journal is not None:
@@ -403,6 +409,7 @@ class StateMachine:
         """Update this object after the state in the store was replaced."""
         self._applied_index = _applied_index(self._store)
         self._indexes = last_indexes(self._store)
+        self._noted_ms = None
         self.generation += 1
         if self.journal is not None:
             self.journal.state_replaced(self.index)

@@ -12,6 +12,9 @@ confused with the beginning of the next.
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Callable
+
 META, RAFT, STATE, AGENT = b"m", b"r", b"s", b"a"
 
 #: Ends every part but the last; never occurs inside a part.
@@ -33,10 +36,6 @@ def encode_parts(*parts: str | bytes) -> bytes:
     return b"".join(map(encode_part, parts))
 
 
-def encode_u64(number: int) -> bytes:
-    """Eight bytes, big-endian, so that keys sort by number."""
-    return number.to_bytes(8, "big")
-
-
-def decode_u64(raw: bytes) -> int:
-    return int.from_bytes(raw, "big")
+#: Eight bytes, big-endian, so that keys sort by number. Each write needs several.
+encode_u64: Callable[[int], bytes] = struct.Struct(">Q").pack
+decode_u64: Callable[[bytes], int] = int.from_bytes

@@ -77,7 +77,8 @@ def trace_journeys() -> dict[str, list[str]]:
     with _traced_agent() as (agent, tracer):
 
         def write_key() -> None:
-            agent.client.put("/v1/kv/foo", body=b"bar")
+            # Always another value: writing the same one again changes nothing, on a shorter way.
+            agent.client.put("/v1/kv/foo", body=b"%d" % time.monotonic_ns())
 
         # Looked at from this thread, which is not traced: a request would add its own files.
         machine = next(each for each in gc.get_objects() if isinstance(each, StateMachine))

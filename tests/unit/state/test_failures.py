@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import struct
 from collections.abc import Callable
 from typing import Any
 
@@ -56,7 +57,7 @@ class Machine(StateMachine):
 NONSENSE = b"no list of rows"
 
 FAILING = [
-    pytest.param((command_of("restore-stage", number=-1, pairs=b""),), OverflowError, id="number"),
+    pytest.param((command_of("restore-stage", number=-1, pairs=b""),), struct.error, id="number"),
     pytest.param(
         (
             command_of("restore-stage", number=0, pairs=NONSENSE),

@@ -84,3 +84,12 @@ def test_an_entry_with_a_time_before_1970_does_not_stop_the_server() -> None:
     replica.apply(RaiseLevel(to=3))
     data = msgspec.msgpack.encode(KvSet(key=b"a", now_ms=-1))
     assert replica.machine.apply([Entry(2, 1, EntryKind.COMMAND, data)]) == [True]
+
+
+def test_a_restore_replaces_the_last_recorded_time() -> None:
+    old, replica = replica_with_times(), replica_with_times()
+    replica.now_ms += DAY
+    replica.apply(KvSet(key=b"a"))
+    replica.restore(old.dump())
+    replica.apply(KvSet(key=b"b"))
+    assert replica.ask(ChangeTimes())[-1][1] == replica.now_ms
