@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -44,7 +45,11 @@ def test_a_seed_gives_the_same_run_with_any_hash_seed(seed: int) -> None:
     assert isinstance(here, Summary)
     program = f"from support.campaign import run_one; print(run_one({seed}).fingerprint)"
     for hash_seed in ("1", "2"):
-        environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+        environment = {
+            **os.environ,
+            "PYTHONHASHSEED": hash_seed,
+            "PYTHONPATH": str(Path(__file__).parents[1]),
+        }
         output = subprocess.run(
             [sys.executable, "-c", program],
             env=environment,

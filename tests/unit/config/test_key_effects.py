@@ -145,7 +145,8 @@ async def test_a_leaving_server_waits_for_the_drain_time(
         """The other servers have removed this one."""
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    server = SimpleNamespace(removed=removed, has_others=True, network=None)
+    network = SimpleNamespace(rpc=SimpleNamespace(announce_end=lambda reason: None))
+    server = SimpleNamespace(removed=removed, has_others=True, network=network)
     config = AgentConfig(performance=Performance(leave_drain_time_ns=9_000_000_000))
     role = object.__new__(ServerRole)
     role.server, role._config = cast("Any", server), config
