@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -23,6 +24,7 @@ from registry.config.values import AgentConfig, LimitsConfig, Performance, Telem
 from registry.errors import NoLeader, Overloaded
 from registry.http.api import ApiRequest, Parameters
 from registry.http.targets import parse_options
+from registry.rpc.server import RpcServer
 from registry.server.rpc.calls import FactsCall
 from registry.testing.serving import make_facade
 
@@ -145,7 +147,7 @@ async def test_a_leaving_server_waits_for_the_drain_time(
         """The other servers have removed this one."""
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    network = SimpleNamespace(rpc=SimpleNamespace(announce_end=lambda reason: None))
+    network = SimpleNamespace(rpc=create_autospec(RpcServer, instance=True))
     server = SimpleNamespace(removed=removed, has_others=True, network=network)
     config = AgentConfig(performance=Performance(leave_drain_time_ns=9_000_000_000))
     role = object.__new__(ServerRole)
