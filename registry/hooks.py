@@ -36,7 +36,24 @@ if TYPE_CHECKING:
 
     from httpx import AsyncClient
 
+    from registry.acl.rights import Rights
+
 PROJECT = "registry"
+
+#: The right that a route or panel needs while access control is on: resource, name and access, such
+#: as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the rest
+#: of a route's path or the subject of a panel. With "{each}" the agent only rejects unknown tokens:
+#: the plugin must then decide for each object, with the rights of the request.
+RequiredRight = tuple[
+    Literal[
+        "key", "service", "node", "session", "event", "query", "agent", "operator", "keyring", "acl"
+    ],
+    str,
+    Literal["read", "list", "write"],
+]
+
+#: The default, so that a plugin that knows nothing of access control opens nothing.
+MANAGEMENT_ONLY: RequiredRight = ("acl", "", "write")
 
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
@@ -315,6 +332,9 @@ class HttpRoute(msgspec.Struct, frozen=True, kw_only=True):
     `operations` describe the parameters and responses for `/v1/openapi.json`
     (`registry.http.operations`), one for each form of the path. Without them, the document has only
     the handler's docstring. A request is cancelled after `limit_s` seconds.
+
+    With access control on, the client must have the right `needs`. `request.agent` reads and writes
+    with the client's token, and `await request.agent.rights()` returns its rights.
     """
 
     method: str
@@ -322,6 +342,7 @@ class HttpRoute(msgspec.Struct, frozen=True, kw_only=True):
     handler: Callable[[Any], Awaitable[Any]]
     operations: tuple[Any, ...] = ()
     limit_s: Annotated[float, msgspec.Meta(gt=0)] = 60.0
+    needs: RequiredRight = MANAGEMENT_ONLY
 
 
 class AccessDenied(Exception):
@@ -387,15 +408,22 @@ class AuthMethod(msgspec.Struct, frozen=True, kw_only=True):
     required: bool = False
 
 
+def _all_rights() -> Rights:
+    from registry.acl.rights import ALL_RIGHTS  # late: the command line does not need it
+
+    return ALL_RIGHTS
+
+
 class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters for rendering a panel.
 
     `subject` is the name of the node or service, or the key, whose page shows the panel; "" on the
     overview. `query` has the other query parameters of the panel's URL, with the first value of
-    each.
+    each. `rights` are those of the client's token.
     """
 
     subject: str = ""
+    rights: Rights = msgspec.field(default_factory=_all_rights)
     query: Mapping[str, str] = {}
 
 
@@ -408,7 +436,8 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
     seconds at most, and may return 512 KiB. It must escape foreign data (`html.escape`). Mistakes
     do no harm, however: a panel is shown in a frame without scripts, forms, links out of the frame
     and external resources; images and styles must be part of the page. `height_px` is the height of
-    the frame, which scrolls if its content is longer.
+    the frame, which scrolls if its content is longer. With access control on, the client must have
+    the right `needs`.
     """
 
     slug: str
@@ -416,6 +445,7 @@ class UiPanel(msgspec.Struct, frozen=True, kw_only=True):
     render: Callable[[PanelRequest], Any]
     page: str = "overview"
     height_px: int = 320
+    needs: RequiredRight = MANAGEMENT_ONLY
 
     def __post_init__(self) -> None:
         """Raise `ValueError` with one sentence if a field is invalid."""
@@ -524,12 +554,22 @@ class PluginContext(Protocol):
     @property
     def config(self) -> Mapping[str, Any]:
         """The agent's configuration at its start, with the keys of configuration files. Keys for
-        durations end in `_ns` and are in nanoseconds."""
+        durations end in `_ns` and are in nanoseconds. Tokens and the gossip key are empty."""
         ...
 
     @property
     def client(self) -> AsyncClient:
-        """An `httpx.AsyncClient` for the local agent's HTTP API: `await client.get("/v1/kv/x")`."""
+        """An `httpx.AsyncClient` for the local agent's HTTP API: `await client.get("/v1/kv/x")`.
+
+        It sends no token. A plugin that needs rights sends a token from its own settings.
+        """
+        ...
+
+    async def rights(self, token: str) -> Rights:
+        """Return the rights of a token, or all rights while access control is off.
+
+        Raises `registry.errors.TokenNotFound`, and `Unavailable` if no server can resolve it.
+        """
         ...
 
     @property

@@ -246,6 +246,10 @@ class AgentNode:
             datacenters=role.datacenters,
             tokens=self.tokens,
         )
+        if config.acl.enabled:
+            from registry.agent.access.resolver import TokenResolver  # late: keeps the start short
+
+            facade.resolver = TokenResolver(config, self.tokens, backend, self._metrics.count)
         watches = Watches(facade, self._front_ends.render_watch)
         faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = StandingTasks(partial(feed, self._metrics))
@@ -263,7 +267,8 @@ class AgentNode:
             facade.fields_changed()
             on_config()
 
-        lifecycle = Lifecycle(self.plugins, agent_facts(config, self.node_id, self.data_dir))
+        facts = agent_facts(config, self.node_id, self.data_dir, facade.resolver)
+        lifecycle = Lifecycle(self.plugins, facts)
         reloader: Reloader = Reloader(
             self._startup, facade, sync, watches, lifecycle, on_config, on_plugins
         )
@@ -275,6 +280,8 @@ class AgentNode:
                 # Start these before the front ends: a client may ask another agent to join this one
                 # as soon as it gets an answer.
                 tasks = [group.create_task(part.run()) for part in (pools, local, sync, watches)]
+                if facade.resolver is not None:
+                    tasks.append(group.create_task(facade.resolver.run()))
                 for face in faces:
                     await face.start()
                 tasks += [group.create_task(face.run()) for face in faces]

@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec.structs import replace
 
-from registry.config.values import AgentConfig
+from registry.agent.facade import RightsSource
+from registry.config.values import AgentConfig, Tokens
 from registry.plugins.lifecycle import AgentFacts
 
 if TYPE_CHECKING:
@@ -20,15 +22,19 @@ CLIENT_TIMEOUT_S = 660.0
 _ANY_ADDRESS = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}
 
 
-def agent_facts(config: AgentConfig, node_id: str, data_dir: Path | None) -> AgentFacts:
+def agent_facts(
+    config: AgentConfig, node_id: str, data_dir: Path | None, resolver: RightsSource | None = None
+) -> AgentFacts:
+    shown = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()))
     return AgentFacts(
         node_name=config.node_name,
         node_id=node_id,
         datacenter=config.datacenter,
         is_server=config.server,
-        config=msgspec.to_builtins(config),
+        config=msgspec.to_builtins(shown),
         make_client=partial(local_client, config),
         data_dir=data_dir,
+        rights=resolver.rights if resolver else None,
     )
 
 

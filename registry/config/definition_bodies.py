@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from msgspec import Struct
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
@@ -95,4 +95,4 @@ def _read(
     except ConfigError as problem:
         transform.refuse(problem)
         return before
-    return service
+    return replace(service, token=before.token)

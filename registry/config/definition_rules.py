@@ -103,8 +103,17 @@ def validate_script_permission(check: CheckDefinition, source: str, config: Agen
 
     `source` is "file" or "http".
     """
-    if not check.args or config.enable_script_checks:
+    if not check.args:
         return
+    if config.enable_script_checks:
+        if source == "file" or config.restricts_writers:
+            return
+        raise DefinitionRefused(
+            "Scripts are disabled on this agent from remote calls, because every client in the"
+            " network could run programs; set http_config.allow_write_http_from, or enable ACLs"
+            " with default_policy deny",
+            status=500,
+        )
     if source != "file":
         raise DefinitionRefused(
             "Scripts are disabled on this agent from remote calls; to enable, configure"

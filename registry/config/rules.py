@@ -341,7 +341,13 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
         yield f"bootstrap_expect = {expect}: {reason}"
     if expect:
         yield f"bootstrap_expect > 0: expecting {expect} servers"
-    if config.enable_script_checks and not config.http_config.allow_write_http_from:
+    is_listed = config.acl.enabled or config.http_config.allow_write_http_from
+    if config.enable_script_checks and not config.restricts_writers:
+        yield (
+            "enable_script_checks applies only to files: script checks over HTTP need ACLs with"
+            " default_policy deny, allow_write_http_from, or an API that listens only on loopback"
+        )
+    elif config.enable_script_checks and not is_listed:
         yield (
             "enable_script_checks without ACLs and without allow_write_http_from lets every client"
             " that reaches the HTTP port run programs here; use enable_local_script_checks"

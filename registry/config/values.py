@@ -9,6 +9,7 @@ that depend on the mode (`leave_on_terminate`, `skip_leave_on_interrupt`) are fi
 """
 
 # Annotations are read at each start, which is slower if `from __future__` makes them text.
+import ipaddress
 import math
 from typing import Annotated, Any
 
@@ -353,6 +354,24 @@ class AgentConfig(Struct, frozen=True):
     def engine_name(self) -> str:
         """The name of a server's storage engine."""
         return self.storage_engine or ("memory" if self.dev_mode else "rocksdict")
+
+    @property
+    def has_local_api(self) -> bool:
+        """Whether the HTTP API is served only on loopback addresses and unix sockets."""
+        places = (*self.listen_addresses("http"), *self.listen_addresses("https"))
+        try:
+            return all(
+                each.startswith("unix:") or ipaddress.ip_address(each).is_loopback
+                for each in places
+            )
+        except ValueError:
+            return False
+
+    @property
+    def restricts_writers(self) -> bool:
+        """Whether strangers in the network are kept from writing over HTTP."""
+        is_closed = self.acl.enabled and self.acl.default_policy == "deny"
+        return is_closed or bool(self.http_config.allow_write_http_from) or self.has_local_api
 
     def listen_addresses(self, face: str) -> tuple[str, ...]:
         """Return the listen addresses of "dns", "http" or "https": IPs or `unix://PATH`.

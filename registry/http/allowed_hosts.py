@@ -16,6 +16,9 @@ agents that also serve other machines.
 
 A program may read with any `Host`, because reverse proxies pass on the names that their clients
 use. A browser may not.
+
+Every agent, also one in a network, rejects the form posts of web pages. They are the only writes
+that a browser sends to another site without asking that site first.
 """
 
 from __future__ import annotations
@@ -46,6 +49,12 @@ _PRIVATE_DOMAINS = ("localhost", "internal", "localdomain")
 #: `Accept-Language`. Source: https://fetch.spec.whatwg.org/#concept-fetch
 _BROWSER_HEADERS = ("accept-language", "origin", "sec-fetch-mode")
 
+#: The types of body that a page may post to any site.
+#: Source: https://fetch.spec.whatwg.org/#cors-safelisted-request-header
+_FORM_TYPES = ("", "application/x-www-form-urlencoded", "multipart/form-data", "text/plain")
+
+FORM_POST = "A web page may not post a form to this API; send Content-Type: application/json"
+
 #: Accepted `Host` values to remember. Clients use only a few.
 _KNOWN_MAX = 100
 
@@ -58,7 +67,7 @@ class AllowedHosts:
 
     def __init__(self, config: AgentConfig) -> None:
         allowed = [host.lower().rstrip(".") for host in config.http_config.allowed_hosts]
-        self.is_on = _is_local(config) and "*" not in allowed
+        self.is_on = config.has_local_api and "*" not in allowed
         self._names = frozenset([*allowed, socket.gethostname().lower()])
         domains = (*_PRIVATE_DOMAINS, config.domain, config.alt_domain)
         self._endings = (
@@ -84,6 +93,26 @@ class AllowedHosts:
             return
         if writes and (origin := headers.get("origin")) and not self._may_write(origin, host):
             raise _refusal("Origin", origin)
+
+    def validate_post(self, headers: Mapping[str, str]) -> None:
+        """Raise `HttpError` 403 for a form, and for the same request by another site's script.
+
+        Programs such as curl send these types too, but name no page.
+        """
+        page = (headers.get("origin") or headers.get("referer", "")).lower()
+        media = headers.get("content-type", "").partition(";")[0].strip().lower()
+        if not page or media not in _FORM_TYPES:
+            return
+        is_trusted = (
+            page.partition("://")[2].partition("/")[0] == headers.get("host", "?").lower()
+            or headers.get("sec-fetch-site") == "same-origin"
+            or not self._shared_with.isdisjoint(("*", page))
+        )
+        is_form = (
+            "upgrade-insecure-requests" in headers or headers.get("sec-fetch-mode") == "navigate"
+        )
+        if is_form or not is_trusted:
+            raise HttpError(403, FORM_POST)
 
     async def _is_ours(self, host: str) -> bool:
         name = _name(host)
@@ -115,13 +144,6 @@ class AllowedHosts:
             or name.endswith((".localhost", *self._endings))
             or (address is not None and address.is_loopback)
         )
-
-
-def _is_local(config: AgentConfig) -> bool:
-    """Whether the API is served only on loopback addresses and unix sockets."""
-    places = (*config.listen_addresses("http"), *config.listen_addresses("https"))
-    addresses = [_address(place) for place in places if not place.startswith("unix:")]
-    return all(address is not None and address.is_loopback for address in addresses)
 
 
 def _shared_with(config: AgentConfig) -> frozenset[str]:

@@ -26,11 +26,13 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from registry.agent.access.revocation import while_rights_last
 from registry.agent.facade import AgentFacade
 from registry.hooks import Identity
 from registry.http.operations import (
     Answer,
     Body,
+    Guard,
     Operation,
     Parameter,
     Refusal,
@@ -210,8 +212,11 @@ def index_headers(meta: ReadResult) -> list[tuple[str, str]]:
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
 #: A handler, or a function that returns the value of a JSON response (None: no body).
 Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
-Part = Operation | Parameter | str | Body | Answer | Refusal
+Part = Operation | Parameter | str | Body | Answer | Refusal | Guard
 Parts = tuple[Part, ...]
+
+#: No server sees the requests to these paths, so each of their operations must have a `Guard`.
+AGENT_PATHS = ("/v1/agent/", "/v1/event/", "/v1/operator/keyring", "/debug/")
 
 
 class Route(NamedTuple):
@@ -251,7 +256,12 @@ class Routes:
                 operations = (_operation(function.__doc__ or "", returned, parts, more),)
             methods = self.table.setdefault(pattern, {})
             others = methods[method].operations if method in methods else ()
-            methods[method] = Route(_handler(function, returned), operations + others)
+            handler = _handler(function, returned)
+            if operations and (guard := operations[0].guard):
+                handler = guarded(handler, guard, _only(Parameter, operations[0].path))
+            elif pattern.startswith(AGENT_PATHS):
+                raise TypeError(f"{method} {pattern} must declare its right with a Guard")
+            methods[method] = Route(handler, operations + others)
             return function
 
         return register
@@ -284,6 +294,7 @@ def _operation(doc: str, returned: Any, parts: Parts, more: dict[str, Any]) -> O
         body=next(iter(_only(Body, parts)), None),
         answers=_only(Answer, parts) or _answers(returned),
         refusals=_only(Refusal, parts),
+        guard=next(iter(_only(Guard, parts)), None),
     )
     return msgspec.structs.replace(operation, **more)
 
@@ -304,6 +315,24 @@ def _handler(function: Callable[[ApiRequest], Awaitable[Any]], returned: Any) ->
     async def handle(request: ApiRequest) -> ApiResponse:
         value = await function(request)
         return ApiResponse() if returned is type(None) else json_response(value)
+
+    return handle
+
+
+def guarded(handler: Handler, guard: Guard, path: tuple[Parameter, ...] = ()) -> Handler:
+    """Return a handler that enforces the guard. A missing argument in `path` is reported first."""
+
+    @wraps(handler)
+    async def handle(request: ApiRequest) -> ApiResponse:
+        if not request.agent.config.acl.enabled:
+            return await handler(request)
+        for parameter in path:
+            parameter.of(request)
+        rights = await guard.validate(request)
+        response = await handler(request)
+        if response.stream is not None:
+            response.stream = while_rights_last(request.agent, rights, response.stream)
+        return response
 
     return handle
 

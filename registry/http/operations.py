@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
-from registry.errors import RegistryError
+from registry.errors import PermissionDenied, RegistryError
 from registry.values.quote import quote
 
 if TYPE_CHECKING:
+    from registry.acl.rights import Rights
     from registry.http.api import ApiRequest
 
 T = TypeVar("T")
@@ -201,6 +202,41 @@ def indexed(shape: Any, about: str = "OK", media: str = JSON_MEDIA) -> Answer:
     return Answer(shape, about, media=(media,), headers=INDEX_HEADERS)
 
 
+#: Names in a `Guard`: the agent's node; the argument in the path; each object that the request
+#: reads or changes. Only the handler knows those objects, so it validates or filters them.
+OWN_NODE, ARGUMENT, EACH = "{node}", "{argument}", "{each}"
+
+
+class Guard(msgspec.Struct, frozen=True):
+    """The right that an operation needs on what the agent holds itself.
+
+    It is validated before the handler runs. A streamed response ends when the rights change.
+    """
+
+    resource: str
+    name: str
+    access: str
+    #: The error in place of 403.
+    refusal: Refusal | None = None
+
+    async def validate(self, request: ApiRequest) -> Rights:
+        """Return the rights of the request's token. Raises `PermissionDenied` or the refusal."""
+        rights = await request.agent.rights()
+        if self.name != EACH:
+            names = {OWN_NODE: request.agent.node_name, ARGUMENT: request.argument}
+            try:
+                rights.validate(self.resource, names.get(self.name, self.name), self.access)
+            except PermissionDenied as denied:
+                if self.refusal is None:
+                    raise
+                raise self.refusal.error() from denied
+        return rights
+
+
+#: For an operation that needs no right.
+OPEN: Final = Guard("", EACH, "")
+
+
 class Operation(msgspec.Struct, frozen=True, kw_only=True):
     """One form of a route.
 
@@ -216,6 +252,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     about: str = ""
     #: Parameters that only some bodies use. The pipeline leaves them to the handler.
     conditional: tuple[Parameter, ...] = ()
+    guard: Guard | None = None
 
     def path_template(self) -> str:
         return "".join(part if isinstance(part, str) else f"{{{part.name}}}" for part in self.path)
@@ -232,6 +269,8 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
             found.extend(parameter.all_refusals())
         if self.body is not None:
             found.extend(self.body.refusals)
+        if self.guard is not None and self.guard.refusal is not None:
+            found.append(self.guard.refusal)
         return list(dict.fromkeys(found))
 
 

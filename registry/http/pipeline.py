@@ -228,6 +228,8 @@ class RequestPipeline:
         try:
             if hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers):
                 await hosts.validate(incoming.method, headers, incoming.client[0])
+            if incoming.method == "POST":
+                hosts.validate_post(headers)
             if self._middleware is None:
                 response = await self._handle(request, match.endpoint)
             else:

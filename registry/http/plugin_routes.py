@@ -14,10 +14,12 @@ from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
+from registry.acl.rights import Rights
 from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
 from registry.http import openapi
-from registry.http.api import ApiRequest, ApiResponse, Handler, Route
+from registry.http.api import ApiRequest, ApiResponse, Handler, Route, guarded
+from registry.http.operations import Guard
 from registry.http.routing import Router
 from registry.http.targets import validate_datacenter
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -43,15 +45,19 @@ def add_plugin_routes(
 
 
 def _handler_of(route: HttpRoute) -> Handler:
+    guard = Guard(*route.needs)
+
     @wraps(route.handler)
     async def handle(request: ApiRequest) -> ApiResponse:
         validate_datacenter(request)
         response: ApiResponse = await route.handler(
             _request_for_plugin(request, asyncio.get_running_loop())
         )
+        if request.method == "GET" and response.stream is None:
+            await guard.validate(request)  # again, because the handler may have waited
         return response
 
-    return handle
+    return guarded(handle, guard)
 
 
 class PluginAgent:
@@ -67,6 +73,10 @@ class PluginAgent:
         """Return the agent for another datacenter, or None if it is unknown."""
         agent = self._agent.elsewhere(name)
         return None if agent is None else PluginAgent(agent, self._loop)
+
+    async def rights(self) -> Rights:
+        """Return the rights of the request's token. Raises `TokenNotFound`."""
+        return await run_on(self._agent.rights(), self._loop)
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         return await run_on(self._agent.read(query, options), self._loop)

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from registry.errors import RegistryError
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.errors import RegistryError, Unavailable
 from registry.plugins.collection import Plugins
 from registry.plugins.record import PluginRecord
 from registry.private_files import make_private_directory
@@ -43,6 +44,8 @@ class AgentFacts:
     make_client: Callable[[], AsyncClient]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
     data_dir: Path | None
+    #: Returns the rights of a token, on the agent's event loop. None: access control is off.
+    rights: Callable[[str], Coroutine[Any, Any, Rights]] | None = None
 
 
 class _Tasks:
@@ -83,6 +86,7 @@ class _Context:
         self.tasks = _Tasks(record)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")
         self._plugins, self._facts = plugins, facts
+        self._agent_loop = asyncio.get_running_loop()
         self._client: AsyncClient | None = None
         self._passing_dir: Path | None = None
 
@@ -105,6 +109,15 @@ class _Context:
         directory = self._facts.data_dir / "plugins" / self.plugin
         make_private_directory(directory)
         return directory
+
+    async def rights(self, token: str) -> Rights:
+        if self._facts.rights is None:
+            return ALL_RIGHTS
+        asking = asyncio.run_coroutine_threadsafe(self._facts.rights(token), self._agent_loop)
+        rights = await asyncio.wrap_future(asking)
+        if not rights.accessor:  # these rights come from the down policy
+            raise Unavailable("no server can resolve the token")
+        return rights
 
     async def close(self) -> None:
         await self.tasks.cancel()

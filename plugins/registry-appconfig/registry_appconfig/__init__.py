@@ -42,7 +42,12 @@ def registry_http_routes() -> list[HttpRoute]:
 
     return [
         HttpRoute(
-            method="GET", pattern=PATTERN, handler=serve, operations=(OPERATION,), limit_s=LIMIT_S
+            method="GET",
+            pattern=PATTERN,
+            handler=serve,
+            operations=(OPERATION,),
+            limit_s=LIMIT_S,
+            needs=("key", "{each}", "read"),  # every read has the token of the request
         )
     ]
 

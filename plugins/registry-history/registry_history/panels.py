@@ -16,14 +16,29 @@ from .store import Version
 
 #: Maximum number of rows in a panel.
 VERSIONS_MAX = 25
+#: The latest versions that are searched for those that a token may read.
+SEARCHED_MAX = 1000
 #: Maximum length of a displayed value, key or reason.
 CHARACTERS_MAX = 60
 
 
 def panels() -> list[UiPanel]:
     return [
-        UiPanel(slug="latest", title="Latest changes of keys", render=latest, height_px=420),
-        UiPanel(slug="key", title="Versions", render=of_key, page="key", height_px=360),
+        UiPanel(
+            slug="latest",
+            title="Latest changes of keys",
+            render=latest,
+            height_px=420,
+            needs=("key", "{each}", "read"),
+        ),
+        UiPanel(
+            slug="key",
+            title="Versions",
+            render=of_key,
+            page="key",
+            height_px=360,
+            needs=("key", "{argument}", "read"),
+        ),
     ]
 
 
@@ -31,7 +46,10 @@ async def latest(request: PanelRequest) -> str:
     store = keeper().store
     if store is None:
         return _none_here()
-    return table(store.latest(VERSIONS_MAX), with_key=True)
+    rights = request.rights
+    found = store.latest(VERSIONS_MAX if rights.allows_all("key", "read") else SEARCHED_MAX)
+    shown = [each for each in found if rights.allows("key", each.key, "read")]
+    return table(shown[:VERSIONS_MAX], with_key=True)
 
 
 async def of_key(request: PanelRequest) -> str:

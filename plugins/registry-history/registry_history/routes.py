@@ -203,6 +203,11 @@ async def compare(request: ApiRequest) -> ApiResponse:
     """Return the differences between two indexes, for a key or all keys below a prefix."""
     _, store = _store()
     key = _key(request)
+    rights = await request.agent.rights()
+    if "recurse" not in request.query:
+        rights.validate("key", key, "read")
+    elif request.agent.config.acl.enable_key_list_policy:
+        rights.validate("key", key, "list")
     from_index = _number(request, "from")
     to_index = _number(request, "to", store.place.index)
     try:
@@ -212,6 +217,7 @@ async def compare(request: ApiRequest) -> ApiResponse:
                 from_index,
                 to_index,
                 start_key=request.query.get_bytes("start"),
+                shows=lambda name: rights.allows("key", name, "read"),
                 limit=_limit(request),
             )
         else:
@@ -243,6 +249,8 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
     key = _key(request)
     to_index = _number(request, "to")
     recurse = "recurse" in request.query
+    # Also for a dry run. So the plan names no key that the token cannot read.
+    (await request.agent.rights()).validate("key", key, "write-tree" if recurse else "write")
     reason = _reason(request, to_index)
     agent = _Agent(context.client, request)
     present = read_present(await agent.read(key, recurse=recurse))
@@ -452,14 +460,25 @@ _ROLL_BACK = Operation(
 
 def routes() -> list[HttpRoute]:
     return [
-        HttpRoute(method="GET", pattern="/v1/history/", handler=show, operations=(_SHOW,)),
         HttpRoute(
-            method="GET", pattern="/v1/history-diff/", handler=compare, operations=(_COMPARE,)
+            method="GET",
+            pattern="/v1/history/",
+            handler=show,
+            operations=(_SHOW,),
+            needs=("key", "{argument}", "read"),
+        ),
+        HttpRoute(
+            method="GET",
+            pattern="/v1/history-diff/",
+            handler=compare,
+            operations=(_COMPARE,),
+            needs=("key", "{each}", "read"),
         ),
         HttpRoute(
             method="PUT",
             pattern="/v1/history-rollback/",
             handler=roll_back,
             operations=(_ROLL_BACK,),
+            needs=("key", "{each}", "write"),
         ),
     ]

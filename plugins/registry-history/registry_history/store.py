@@ -21,7 +21,7 @@ time.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -61,6 +61,14 @@ _COLUMNS = (
     "key, idx, modify_idx, time_ms, witnessed, flags, session, "
     "accessor, identity, client, reason, value"
 )
+
+
+#: Whether the client may read a key. Other keys are treated as if they had never existed.
+Shows = Callable[[bytes], bool]
+
+
+def _every_key(key: bytes) -> bool:
+    return True
 
 
 class NotKept(Exception):
@@ -412,13 +420,14 @@ class HistoryStore:
         to_index: int,
         *,
         start_key: bytes = b"",
+        shows: Shows = _every_key,
         limit: int,
         bytes_max: int = PAGE_BYTES_MAX,
     ) -> DifferencePage:
         """Return the differences of all keys below a prefix, beginning with `start_key`."""
         start, stop = _range(prefix)
         for index in (from_index, to_index):
-            self._refuse_unknown(start, stop, index)
+            self._refuse_unknown(start, stop, index, shows)
         low, high = sorted((from_index, to_index))
         keys = self._db.execute(
             "SELECT DISTINCT key FROM versions WHERE key >= ? AND key < ? AND idx > ? AND idx <= ?"
@@ -427,7 +436,7 @@ class HistoryStore:
         )
         found: list[Difference] = []
         room = bytes_max
-        for (key,) in keys.fetchall():
+        for key in filter(shows, (row[0] for row in keys.fetchall())):
             before, after = self.at(key, from_index), self.at(key, to_index)
             if _same(before, after):
                 continue
@@ -455,20 +464,26 @@ class HistoryStore:
         ).fetchone()
         return gap
 
-    def _refuse_unknown(self, start: bytes, stop: bytes, index: int) -> None:
+    def _refuse_unknown(
+        self, start: bytes, stop: bytes, index: int, shows: Shows = _every_key
+    ) -> None:
         place = self._place_reaching(index)
         if gap := self._gap(index):
             raise NotKept(_gap_text(index, gap))
-        self._refuse_forgotten(start, stop, index, place)
+        self._refuse_forgotten(start, stop, index, place, shows)
 
-    def _refuse_forgotten(self, start: bytes, stop: bytes, index: int, place: Place) -> None:
+    def _refuse_forgotten(
+        self, start: bytes, stop: bytes, index: int, place: Place, shows: Shows = _every_key
+    ) -> None:
         first = max(place.begun or 0, place.horizon)
         if index < first:
             raise NotKept(f"index {index} is before the history, whose first index is {first}")
-        forgotten = self._db.execute(
-            "SELECT key, since FROM forgotten WHERE key >= ? AND key < ? AND since > ? LIMIT 1",
+        rows = self._db.execute(
+            "SELECT key, since FROM forgotten WHERE key >= ? AND key < ? AND since > ?",
             (start, stop, index),
-        ).fetchone()
+        )
+        forgotten = next((row for row in rows if shows(row[0])), None)
+        rows.close()
         if forgotten is not None:
             key, since = forgotten
             name = key.decode("utf-8", "replace")

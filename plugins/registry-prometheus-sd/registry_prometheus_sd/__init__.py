@@ -29,4 +29,12 @@ async def registry_settings_changed(context: PluginContext) -> None:
 
 @hookimpl
 def registry_http_routes() -> list[HttpRoute]:
-    return [HttpRoute(method="GET", pattern=PATH, handler=_endpoint.serve, operations=(OPERATION,))]
+    return [
+        HttpRoute(
+            method="GET",
+            pattern=PATH,
+            handler=_endpoint.serve,
+            operations=(OPERATION,),
+            needs=("service", "{each}", "read"),  # every read has the token of the request
+        )
+    ]

@@ -1,12 +1,13 @@
 """`GET /v1/prometheus/sd`: requests the services from the agent and converts them to targets.
 
 Every request queries each service, so a response is never older than the agent's data. The
-conversion is cached as long as the `X-Consul-Index` of the service stays the same.
+conversion is cached as long as the response for the service stays the same.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import time
 from collections import OrderedDict
 from urllib.parse import quote
@@ -92,6 +93,8 @@ class Endpoint:
         async with self._request_slots:
             index, body = await search.get(f"/v1/health/service/{quote(service, safe='')}")
         key, now = (service, search.key), time.monotonic()
+        # The same index has other instances after the rights of the token have changed.
+        index += hashlib.blake2b(body, digest_size=16).hexdigest()
         cached = self._cache.pop(key, None)
         if cached is None or cached.index != index or now >= cached.until:
             settings: Settings = search.context.settings

@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import httpx
 
+from registry.errors import PermissionDenied, RegistryError
 from registry.hooks import KvWrite, PluginContext, WriteRefused
 
 from .schema import NoSchema, Schema
@@ -78,16 +79,25 @@ class WriteValidator:
     ) -> None:
         index, pause = 0, RETRY_S
         path = f"/v1/kv/{quote(keys)}"
+        token = context.settings.token
+        headers = {"x-consul-token": token or "anonymous"}
         while True:
             waiting: dict[str, str | int] = {"index": index, "wait": WAIT} if index else {}
             try:
-                response = await context.client.get(path, params={"recurse": "", **waiting})
+                response = await context.client.get(
+                    path, params={"recurse": "", **waiting}, headers=headers
+                )
+                # Without the right, the list is empty, and every write would pass.
+                (await context.rights(token)).validate("key", keys, "read")
                 if response.status_code not in (200, 404):
                     raise ValueError(f"status {response.status_code}")
                 found = int(response.headers["x-consul-index"])
                 entries = response.json() if response.status_code == 200 else []
                 stored = _schemas(context, entries, keys)
-            except (httpx.HTTPError, LookupError, TypeError, ValueError) as problem:
+            except (httpx.HTTPError, LookupError, TypeError, ValueError, RegistryError) as problem:
+                if isinstance(problem, PermissionDenied):
+                    index = 0
+                    context.logger.error("the setting `token` must allow reading keys=%s", keys)
                 context.logger.debug("schemas cannot be read error=%s", problem)
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, RETRY_S_MAX)

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 import httpx
 import msgspec
 
+from registry.acl.rights import Rights
 from registry.hooks import Change, Origin, PlaceLost, PluginContext
 
 from .settings import Settings
@@ -65,6 +66,8 @@ class Item(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
 class Webhook:
     """The change sink. Use it only on the plugin's event loop."""
 
+    _context: PluginContext
+
     def __init__(self) -> None:
         self._ready = asyncio.Event()
         self._sender: Sender | None = None
@@ -72,6 +75,7 @@ class Webhook:
     async def configure(self, context: PluginContext) -> None:
         """Apply the current settings."""
         await self._close()
+        self._context = context
         self._sender = Sender(context.settings, context.node_name, context.datacenter)
         self._ready.set()
         context.logger.info("changes are sent url=%s", context.settings.place)
@@ -95,8 +99,23 @@ class Webhook:
                 await self._ready.wait()
         except TimeoutError:
             raise DeliveryFailed("the plugin is not started") from None
+        token = self._context.settings.token
+        if self._context.config["acl"]["enabled"] and not token:
+            raise DeliveryFailed("access control is on, so the setting `token` is required")
+        rights = await self._context.rights(token)
         assert self._sender is not None
-        await self._sender.send(changes)
+        if readable := [change for change in changes if _is_readable(change, rights)]:
+            await self._sender.send(readable)
+
+
+def _is_readable(change: Change, rights: Rights) -> bool:
+    if change.kind == "kv":
+        return rights.allows("key", change.key, "read")
+    if change.kind in ("node", "member"):
+        return rights.allows("node", change.key, "read")
+    # A deletion does not name its service. A receiver that got only some would keep old instances.
+    sees_catalog = rights.allows_all("service", "read") and rights.allows_all("node", "read")
+    return change.kind == "reset" or sees_catalog
 
 
 class Sender:

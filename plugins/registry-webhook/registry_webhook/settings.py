@@ -35,6 +35,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: Maximum number of changes in one request.
     batch_max: Annotated[int, msgspec.Meta(ge=1, le=500)] = 100
     proxy: str = ""
+    #: Required with access control on: only changes that this token may read are sent.
+    token: str = ""
 
     def __post_init__(self) -> None:
         parts = urlsplit(self.url)

@@ -69,6 +69,7 @@ class AgentTokens:
                 await wait_despite_cancellation(writing)
             self._from_api[kind] = token
             self._update()
+        logger.info("Updated agent's ACL token: kind=%s", kind)
 
     def _update(self) -> None:
         for kind in KINDS:

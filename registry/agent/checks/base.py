@@ -24,7 +24,7 @@ from registry.state.topics import Waiter
 from registry.values.durations import format_duration
 
 if TYPE_CHECKING:
-    from registry.agent.facade import Backend
+    from registry.agent.facade import AgentFacade, Backend
 
 
 #: Default time limits of a run (compatibility.md, section 9).
@@ -66,6 +66,9 @@ class CheckContext:
     backend: Backend | None  # None: no server can be reached
     clock: Clock
     http: HttpClients
+    #: Returns the agent with a token, or with the default token for "". None: no access control.
+    acting_as: Callable[[str], AgentFacade] | None = None
+    is_from_file: bool = False
 
 
 @runtime_checkable

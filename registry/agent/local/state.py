@@ -43,7 +43,7 @@ from registry.values.durations import SECOND
 from registry.values.quote import quote
 
 if TYPE_CHECKING:
-    from registry.agent.facade import Backend
+    from registry.agent.facade import AgentFacade, Backend
 
 logger = logging.getLogger("registry.agent")
 
@@ -92,6 +92,12 @@ class LocalState:
         self.unsynced_checks: dict[str, LocalCheck] = {}
         self.removed_services: set[str] = set()
         self.removed_checks: dict[str, str] = {}  # with the id of their service
+        #: The tokens for these removals, by ("service", id) or ("check", id).
+        self.removal_tokens: dict[tuple[str, str], str] = {}
+        #: Held from a decision about rights to its change, so that no id changes its owner between.
+        self.deciding = asyncio.Lock()
+        #: Returns the agent with the token of a check. None while access control is off.
+        self.acting_as: Callable[[str], AgentFacade] | None = None
         self.sync_wanted = Wakeup(self.clock)
         #: Writes changes to the catalog now, if possible. Anti-entropy sets it.
         self.flush: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
@@ -171,7 +177,7 @@ class LocalState:
         wrong by now."""
         definition = replace(stored.check, status="")
         try:
-            self._validate_owner(definition.service_id)
+            self.validate_owner(definition.service_id)
             if stored.type:
                 self._put_check(LocalCheck(definition, stored.type, FROM_API))
             else:
@@ -231,7 +237,7 @@ class LocalState:
             for check in checks:
                 self._put_check(check)
 
-    async def remove_service(self, service_id: str) -> bool:
+    async def remove_service(self, service_id: str, token: str = "") -> bool:
         """Remove a service and its checks. Returns False if there is none. Raises `Rejected`."""
         if not service_id:
             raise Rejected("ServiceID missing")
@@ -243,7 +249,7 @@ class LocalState:
                 return False
             checks = {check.check_id: None for check in self.checks_of(service_id)}
             await self._persistence.save(services={service_id: None}, checks=checks)
-            self._drop_service(service_id)
+            self._drop_service(service_id, token)
         return True
 
     async def add_check(self, definition: CheckDefinition) -> None:
@@ -251,7 +257,7 @@ class LocalState:
         `add_service`."""
         async with self._changing:
             check = self._prepare(definition)
-            self._validate_owner(check.service_id)
+            self.validate_owner(check.service_id)
             stored = StoredCheck(check=check.definition)
             await self._persistence.save(checks={check.check_id: stored})
             self._put_check(check)
@@ -260,12 +266,12 @@ class LocalState:
         complete = complete_check(definition, self.config)
         return prepare_check(complete, FROM_API, self.config, self._check_types)
 
-    def _validate_owner(self, service_id: str) -> None:
+    def validate_owner(self, service_id: str) -> None:
         """Raise `Rejected` if a check cannot belong to this service; "" means the node."""
         if service_id and service_id not in self.services:
             raise Rejected(f"ServiceID {quote(service_id)} does not exist")
 
-    async def remove_check(self, check_id: str) -> bool:
+    async def remove_check(self, check_id: str, token: str = "") -> bool:
         """Remove a check. Returns False if there is none. Raises `Rejected`."""
         if not check_id:
             raise Rejected("CheckID missing")
@@ -273,16 +279,18 @@ class LocalState:
             if check_id not in self.checks:
                 return False
             await self._persistence.save(checks={check_id: None})
-            self._drop_check(check_id)
+            self._drop_check(check_id, token)
         return True
 
-    async def enter_maintenance(self, service_id: str = "", reason: str = "") -> None:
+    async def enter_maintenance(
+        self, service_id: str = "", reason: str = "", token: str = ""
+    ) -> None:
         """Take a service, or the node if `service_id` is "", out of service by a check that is
         always critical.
 
         Repeated calls have no effect: the first reason stays. Raises `NotFound`.
         """
-        definition = maintenance_check(service_id, reason)
+        definition = replace(maintenance_check(service_id, reason), token=token)
         async with self._changing:
             self._validate_maintenance(service_id)
             if definition.id in self.checks:
@@ -292,10 +300,10 @@ class LocalState:
             self._put_check(LocalCheck(definition, MAINTENANCE, FROM_API))
         _log_maintenance("entered", service_id)
 
-    async def leave_maintenance(self, service_id: str = "") -> None:
+    async def leave_maintenance(self, service_id: str = "", token: str = "") -> None:
         """End the maintenance mode of a service or of the node. Raises `NotFound`."""
         self._validate_maintenance(service_id)
-        if await self.remove_check(maintenance_id(service_id)):
+        if await self.remove_check(maintenance_id(service_id), token):
             _log_maintenance("left", service_id)
 
     def _validate_maintenance(self, service_id: str) -> None:
@@ -340,7 +348,7 @@ class LocalState:
     def _prepare_filed(self, check: CheckDefinition, filed_services: Container[str]) -> LocalCheck:
         try:
             if check.service_id not in filed_services:
-                self._validate_owner(check.service_id)
+                self.validate_owner(check.service_id)
             return prepare_check(check, FROM_FILE, self.config, self._check_types)
         except (Rejected, DefinitionRefused) as problem:
             raise ConfigError(str(problem), field=f"check {check.id}") from problem
@@ -438,6 +446,8 @@ class LocalState:
                     backend=self._backend,
                     clock=self.clock,
                     http=self.http_clients,
+                    acting_as=self.acting_as,
+                    is_from_file=check.source == FROM_FILE,
                 )
             )
         if isinstance(runner, TtlRunner):
@@ -454,23 +464,25 @@ class LocalState:
             lambda: run_check(runner, definition, report, clock=self.clock, chance=self.chance),
         )
 
-    def _drop_service(self, service_id: str) -> None:
+    def _drop_service(self, service_id: str, token: str = "") -> None:
         """Remove a service and its checks."""
         for check in self.checks_of(service_id):
             self._drop_check(check.check_id)
-        del self.services[service_id]
+        service = self.services.pop(service_id)
+        self.removal_tokens["service", service_id] = token or service.definition.token
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
         self.removed_services.add(service_id)
         self._changed("service", service_id)
 
-    def _drop_check(self, check_id: str) -> None:
+    def _drop_check(self, check_id: str, token: str = "") -> None:
         check = self.checks.pop(check_id)
         self._unlist(check)
         self._scheduler.stop(check_id)
         if isinstance(check.runner, TtlRunner):
             self._persistence.note_state(check_id, None)
         self.unsynced_checks.pop(check_id, None)
+        self.removal_tokens["check", check_id] = token or check.definition.token
         self.removed_checks[check_id] = check.service_id
         self._changed("checks", check.service_id)
 

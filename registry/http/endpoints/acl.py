@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from registry.http.acl.common import DISABLED
 from registry.http.api import ApiRequest, ApiResponse, Routes
-from registry.http.bodies import json_body
-from registry.http.operations import TEXT, argument
+from registry.http.operations import argument
 
 routes = Routes()
 
@@ -35,12 +34,6 @@ OPERATIONS = {
 }
 
 
-@routes.put(
-    "/v1/agent/token/",
-    argument("kind", "The kind of token."),
-    json_body({"type": "object", "properties": {"Token": TEXT}}),
-    DISABLED,
-)
 async def disabled(request: ApiRequest) -> ApiResponse:
     """Not supported: always rejected, since there is no access control."""
     raise DISABLED.error()

@@ -2,12 +2,29 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
 from registry.http.api import ApiRequest, Routes
 from registry.http.bodies import UNDECODABLE, json_body, read_json
-from registry.http.endpoints.agent_services import NO_SCRIPTS, agent_check_view, read_definition
-from registry.http.operations import TEXT, Parameter, Refusal, argument, one_of
+from registry.http.endpoints.agent_services import (
+    NO_SCRIPTS,
+    READ_EACH,
+    WRITE_EACH,
+    agent_check_view,
+    changing,
+    local_rights,
+    read_definition,
+    sync_token,
+)
+from registry.http.operations import (
+    TEXT,
+    Parameter,
+    Refusal,
+    argument,
+    one_of,
+)
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
 from registry.http.shapes.catalog_views import CheckView
@@ -19,6 +36,7 @@ routes = Routes()
 _CHECK = argument("check", "The id of the check.")
 _NOTE = Parameter("note", "Text to show as the check's output.")
 _BAD_STATUS = Refusal(400, "Invalid check status: '…'")
+_UNKNOWN = Refusal(500, 'Unknown check "…"')
 _NO_TTL = Refusal(500, 'CheckID "…" does not have associated TTL')
 
 
@@ -30,11 +48,12 @@ _REPORT_SCHEMA = {
 }
 
 
-@routes.get("/v1/agent/checks", FILTER)
+@routes.get("/v1/agent/checks", FILTER, READ_EACH)
 async def checks(request: ApiRequest) -> dict[str, CheckView]:
     """Return the checks of this agent by id."""
-    local = request.agent.local
-    views = [agent_check_view(local.checks[key], local.node_name) for key in sorted(local.checks)]
+    local, rights = request.agent.local, await local_rights(request)
+    found = (local.checks[key] for key in sorted(local.checks))
+    views = [agent_check_view(check, local.node_name) for check in found if rights.shows(check)]
     fits = await filter_of(request, CheckView)
     return {view.check_id: view for view in apply_filter(fits, views)}
 
@@ -44,42 +63,53 @@ async def checks(request: ApiRequest) -> dict[str, CheckView]:
     json_body(check_schema()),
     Refusal(500, 'ServiceID "…" does not exist'),
     NO_SCRIPTS,
+    WRITE_EACH,
 )
 async def register(request: ApiRequest) -> None:
     """Register a check with this agent."""
     definition = await read_definition(request, read_check, validate_check)
-    local = request.agent.local
-    await local.add_check(definition)
-    await local.flush()
+    async with changing(request) as rights:
+        rights.validate_new_check(definition)
+        await request.agent.local.add_check(replace(definition, token=sync_token(request)))
 
 
-@routes.put("/v1/agent/check/deregister/", _CHECK, Refusal(500, "CheckID missing"))
+@routes.put(
+    "/v1/agent/check/deregister/", _CHECK, Refusal(500, "CheckID missing"), _UNKNOWN, WRITE_EACH
+)
 async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if it does not exist."""
-    local = request.agent.local
-    await local.remove_check(request.argument)
-    await local.flush()
+    async with changing(request) as rights:
+        rights.validate_check_change(request.argument)
+        await request.agent.local.remove_check(request.argument, sync_token(request))
 
 
-@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL)
+@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
 async def report_passing(request: ApiRequest) -> None:
     """Report that a check is passing."""
     await _report(request, PASSING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL)
+@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
 async def report_warning(request: ApiRequest) -> None:
     """Report that a check is warning."""
     await _report(request, WARNING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL)
+@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
 async def report_critical(request: ApiRequest) -> None:
     """Report that a check is critical."""
     await _report(request, CRITICAL, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/update/", _CHECK, json_body(_REPORT_SCHEMA), _NO_TTL, _BAD_STATUS)
+@routes.put(
+    "/v1/agent/check/update/",
+    _CHECK,
+    json_body(_REPORT_SCHEMA),
+    _NO_TTL,
+    _BAD_STATUS,
+    _UNKNOWN,
+    WRITE_EACH,
+)
 async def update(request: ApiRequest) -> None:
     """Report the status of a check."""
     status, output = _read_update(await read_json(request))
@@ -105,5 +135,6 @@ def _read_update(body: object) -> tuple[str, str]:
 
 async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
+    (await local_rights(request)).validate_check_change(request.argument)
     local.update_ttl(request.argument, status, output)
     await local.flush()

@@ -1,6 +1,6 @@
 """`/v1/agent`: information about the agent, and commands to it.
 
-Configuration, host, members, metrics, live log and plugins; join, leave and reload.
+Configuration, host, members, metrics, live log and plugins; join, leave, reload and its tokens.
 """
 
 from __future__ import annotations
@@ -17,17 +17,25 @@ from typing import Any, TypedDict
 import msgspec
 
 from registry import COMPATIBLE_VERSION
+from registry.agent.access.tokens import KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import ConfigError, NotFound, RegistryError
+from registry.http.acl.common import DISABLED
 from registry.http.api import TEXT_TYPE, ApiRequest, ApiResponse, HttpError, Routes, json_response
+from registry.http.bodies import json_body
 from registry.http.endpoints.coordinate import CoordinateView, point_view
 from registry.http.operations import (
+    EACH,
+    OPEN,
+    OWN_NODE,
     PLAIN_TEXT,
+    TEXT,
     Answer,
+    Guard,
     Parameter,
     QueryFlag,
     Refusal,
@@ -37,6 +45,7 @@ from registry.http.operations import (
 )
 from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
+from registry.http.shapes.body_readers import fields, read_body, text
 from registry.http.shapes.debug_config import debug_config, shown_config
 from registry.http.shapes.views import View, derived_from
 from registry.plugins.shown_settings import shown_unread
@@ -44,6 +53,9 @@ from registry.values.members import Member
 from registry.values.quote import listed
 
 routes = Routes()
+
+AGENT_READ = Guard("agent", OWN_NODE, "read")
+AGENT_WRITE = Guard("agent", OWN_NODE, "write")
 
 _NO_SEGMENTS = Refusal(500, "Network segments are not supported in this version of Consul")
 _WAN_SEGMENT = Refusal(400, "Cannot provide a segment with wan=true")
@@ -141,7 +153,7 @@ class HostObject(TypedDict):
     Errors: list[str] | None
 
 
-@routes.get("/v1/agent/self")
+@routes.get("/v1/agent/self", AGENT_READ)
 async def self_(request: ApiRequest) -> SelfObject:
     """Return the agent's configuration, member and statistics."""
     agent = request.agent
@@ -163,7 +175,7 @@ async def self_(request: ApiRequest) -> SelfObject:
     }
 
 
-@routes.get("/v1/agent/version")
+@routes.get("/v1/agent/version", OPEN)
 async def version(request: ApiRequest) -> VersionObject:
     """Return the Consul version that the API is compatible with."""
     return {"SHA": "", "BuildDate": _NO_DATE, "HumanVersion": COMPATIBLE_VERSION, "FIPS": ""}
@@ -205,6 +217,8 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
         blocks["serf_wan"] = wan
     for name, values in agent.backend.statistics().items():
         blocks[name] = {**blocks.get(name, {}), **values}
+    if agent.config.acl.enabled:
+        blocks["consul"]["acl"] = "enabled"
     return blocks
 
 
@@ -227,6 +241,7 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
     Answer(list[MemberObject] | None),
     _NO_SEGMENTS,
     _WAN_SEGMENT,
+    Guard("node", EACH, "read"),
 )
 async def members(request: ApiRequest) -> list[Member] | None:
     """List the members of the gossip pool."""
@@ -234,8 +249,15 @@ async def members(request: ApiRequest) -> list[Member] | None:
     if _SEGMENT.of(request) not in ("", "_all"):
         raise (_WAN_SEGMENT if wan else _NO_SEGMENTS).error()
     fits = await filter_of(request, MemberObject)
-    # Null if the agent is not in this pool.
-    return apply_filter(fits, request.agent.membership.members(wan=wan)) or None
+    rights = await request.agent.rights()
+    found = request.agent.membership.members(wan=wan)
+    shown = [member for member in found if rights.allows("node", _node_of(member, wan), "read")]
+    # Null if the agent is not in this pool. The form must not show what a filter would match.
+    return apply_filter(fits, shown) or ([] if found and not shown else None)
+
+
+def _node_of(member: Member, wan: bool) -> str:
+    return member.name.removesuffix(f".{member.tags.get('dc')}") if wan else member.name
 
 
 @routes.put(
@@ -244,6 +266,7 @@ async def members(request: ApiRequest) -> list[Member] | None:
     _JOIN_WAN,
     *rejections("1 error occurred:\n\t* Failed to …", "… errors occurred:\n\t* Failed to …"),
     _NO_SERVER,
+    AGENT_WRITE,
 )
 async def join(request: ApiRequest) -> None:
     """Join the gossip pool of another agent."""
@@ -260,7 +283,13 @@ async def join(request: ApiRequest) -> None:
         raise HttpError(500, listed(reasons)) from problem
 
 
-@routes.put("/v1/agent/force-leave/", argument("node", "The name of the member."), _PRUNE, _NO_NODE)
+@routes.put(
+    "/v1/agent/force-leave/",
+    argument("node", "The name of the member."),
+    _PRUNE,
+    _NO_NODE,
+    Guard("operator", "", "write"),
+)
 async def force_leave(request: ApiRequest) -> None:
     """Mark a failed member as left."""
     try:
@@ -269,7 +298,7 @@ async def force_leave(request: ApiRequest) -> None:
         raise _NO_NODE.error(request.argument) from problem
 
 
-@routes.put("/v1/agent/leave")
+@routes.put("/v1/agent/leave", AGENT_WRITE)
 async def leave(request: ApiRequest) -> None:
     """Leave the gossip pool and stop the agent."""
     await request.agent.leave()
@@ -280,6 +309,7 @@ async def leave(request: ApiRequest) -> None:
     Answer(about="Nothing changed"),
     Answer(ReloadObject, "The changed items and the outcome for each"),
     Refusal(500, "…"),
+    AGENT_WRITE,
 )
 async def reload(request: ApiRequest) -> ApiResponse:
     """Read the configuration files again."""
@@ -290,16 +320,41 @@ async def reload(request: ApiRequest) -> ApiResponse:
     return json_response(report.plain()) if report.items else ApiResponse()
 
 
-@routes.get("/v1/agent/plugins", Answer(list[PluginObject]))
+@routes.get("/v1/agent/plugins", Answer(list[PluginObject]), AGENT_READ)
 async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
     """List the plugins with their statistics and errors."""
     return request.agent.plugins.report()
 
 
+# Tokens
+
+_TOKEN_KINDS = {
+    **{kind: kind for kind in KINDS},
+    **{f"acl_{kind}_token": kind for kind in KINDS if kind != "default"},
+    "acl_token": "default",
+}
+_KIND = argument("kind", "The kind of token.", schema=one_of(*_TOKEN_KINDS))
+_TOKEN = json_body({"type": "object", "properties": {"Token": TEXT}})
+_UNKNOWN_KIND = Refusal(404, 'Token "…" is unknown')
+
+
+@routes.put("/v1/agent/token/", _KIND, _TOKEN, DISABLED, _UNKNOWN_KIND, AGENT_WRITE)
+async def set_token(request: ApiRequest) -> None:
+    """Replace one of the agent's own tokens."""
+    if not request.agent.config.acl.enabled:
+        raise DISABLED.error()
+    given = await read_body(request, fields(token=text), "api.AgentToken")
+    if (kind := _TOKEN_KINDS.get(request.argument)) is None:
+        raise _UNKNOWN_KIND.error(_KIND.of(request))
+    await request.agent.tokens.set(kind, given.get("token", ""))
+
+
 # Metrics
 
 
-@routes.get("/v1/agent/metrics", _FORMAT, Answer(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS)
+@routes.get(
+    "/v1/agent/metrics", _FORMAT, Answer(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS, AGENT_READ
+)
 async def metrics(request: ApiRequest) -> ApiResponse:
     """Return the metrics of the last interval."""
     agent = request.agent
@@ -322,7 +377,7 @@ def _wants_prometheus(request: ApiRequest) -> bool:
 # The live log
 
 
-@routes.get("/v1/agent/monitor", _LOG_LEVEL, _LOG_JSON, PLAIN_TEXT)
+@routes.get("/v1/agent/monitor", _LOG_LEVEL, _LOG_JSON, PLAIN_TEXT, AGENT_READ)
 async def monitor(request: ApiRequest) -> ApiResponse:
     """Stream the log until the client disconnects."""
     try:
@@ -342,7 +397,7 @@ async def _lines(tap: LogTap, level: int, *, as_json: bool) -> AsyncIterator[byt
 # The host
 
 
-@routes.get("/v1/agent/host", Answer(HostObject))
+@routes.get("/v1/agent/host", Answer(HostObject), Guard("operator", "", "read"))
 async def host(request: ApiRequest) -> dict[str, Any]:
     """Return facts about the agent's host."""
     path = request.agent.config.data_dir or "/"

@@ -3,7 +3,19 @@
 from __future__ import annotations
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.operations import Parameter, Refusal, argument
+from registry.http.endpoints.agent_services import (
+    UNKNOWN_SERVICE,
+    WRITE_EACH,
+    changing,
+    sync_token,
+)
+from registry.http.operations import (
+    OWN_NODE,
+    Guard,
+    Parameter,
+    Refusal,
+    argument,
+)
 from registry.http.params import ENABLE
 
 routes = Routes()
@@ -14,22 +26,32 @@ _REASON = Parameter("reason", "The reason, shown with the check.")
 _UNKNOWN = Refusal(404, 'No service registered with ID "…"')
 
 
-@routes.put("/v1/agent/maintenance", ENABLE, _REASON)
+@routes.put("/v1/agent/maintenance", ENABLE, _REASON, Guard("node", OWN_NODE, "write"))
 async def node_maintenance(request: ApiRequest) -> None:
     """Switch maintenance mode of this node on or off."""
     await _switch(request, service_id="")
 
 
-@routes.put("/v1/agent/service/maintenance/", _SERVICE, ENABLE, _REASON, _UNKNOWN)
+@routes.put(
+    "/v1/agent/service/maintenance/",
+    _SERVICE,
+    ENABLE,
+    _REASON,
+    _UNKNOWN,
+    UNKNOWN_SERVICE,
+    WRITE_EACH,
+)
 async def service_maintenance(request: ApiRequest) -> None:
     """Switch maintenance mode of a service on or off."""
     await _switch(request, _SERVICE.of(request))
 
 
 async def _switch(request: ApiRequest, service_id: str) -> None:
-    local = request.agent.local
-    if ENABLE.of(request):
-        await local.enter_maintenance(service_id, _REASON.of(request))
-    else:
-        await local.leave_maintenance(service_id)
-    await local.flush()
+    local, enable, token = request.agent.local, ENABLE.of(request), sync_token(request)
+    async with changing(request) as rights:
+        if service_id:
+            rights.validate_service(service_id, "write")
+        if enable:
+            await local.enter_maintenance(service_id, _REASON.of(request), token)
+        else:
+            await local.leave_maintenance(service_id, token)

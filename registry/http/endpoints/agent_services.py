@@ -9,14 +9,16 @@ import asyncio
 import hashlib
 import logging
 import time
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.agent.access.local_rights import LocalRights
+from registry.agent.access.revocation import until_rights_change
 from registry.agent.local.maintenance import is_maintenance_id
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
@@ -28,10 +30,13 @@ from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import (
+    ARGUMENT,
+    EACH,
     JSON_MEDIA,
     TEXT,
     TEXT_MEDIA,
     Answer,
+    Guard,
     Parameter,
     Refusal,
     argument,
@@ -70,6 +75,9 @@ _REPLACE = Parameter(
     one_of("", "true", "false"),
 )
 
+READ_EACH, WRITE_EACH = Guard("service", EACH, "read"), Guard("service", EACH, "write")
+
+UNKNOWN_SERVICE = Refusal(500, "Unknown service …")
 NO_SCRIPTS = Refusal(500, "Scripts are disabled on this agent…")
 _UNKNOWN = Refusal(404, "unknown service ID: …")
 _NO_ID = Refusal(500, "Bad request: Missing serviceID")
@@ -159,14 +167,43 @@ def content_hash(view: AgentServiceView) -> str:
     return hashlib.blake2b(_encode_sorted(view), digest_size=8).hexdigest()
 
 
+# Rights
+
+
+async def local_rights(request: ApiRequest) -> LocalRights:
+    return LocalRights(request.agent.local, await request.agent.rights())
+
+
+@asynccontextmanager
+async def changing(request: ApiRequest) -> AsyncIterator[LocalRights]:
+    """Yield the rights for one change of the local records, then write it to the catalog."""
+    local, rights = request.agent.local, await local_rights(request)
+    async with local.deciding:
+        yield rights
+    await local.flush()
+
+
+def sync_token(request: ApiRequest) -> str:
+    """Return the token with which a registration is written to the catalog: that of the request.
+
+    "" stands for the default token, so that the registration follows when that is replaced.
+    """
+    agent = request.agent
+    if not agent.config.acl.enabled:
+        return ""
+    token = agent.token or "anonymous"
+    return "" if token == agent.tokens.default else token
+
+
 # Reading
 
 
-@routes.get("/v1/agent/services", FILTER)
+@routes.get("/v1/agent/services", FILTER, READ_EACH)
 async def services(request: ApiRequest) -> dict[str, AgentServiceView]:
     """Return the services of this agent by id."""
-    found = request.agent.local.services
+    rights, found = await request.agent.rights(), request.agent.local.services
     views = [agent_service_view(found[service_id]) for service_id in sorted(found)]
+    views = [view for view in views if rights.allows("service", view.service, "read")]
     fits = await filter_of(request, NodeServiceView)
     return {view.id: view for view in apply_filter(fits, views)}
 
@@ -178,15 +215,18 @@ async def services(request: ApiRequest) -> dict[str, AgentServiceView]:
     *BLOCKING,
     Answer(AgentServiceView, headers=("X-Consul-ContentHash",)),
     _UNKNOWN,
+    READ_EACH,
 )
 async def service(request: ApiRequest) -> ApiResponse:
     """Return a service of this agent."""
     local, known_hash = request.agent.local, _HASH.of(request)
     deadline = time.monotonic() + blocking_ms(request, WAIT.of(request)) / 1000
     while True:
+        rights = await request.agent.rights()
         with local.waiting_for_service(request.argument) as waiter:
             if (found := local.services.get(request.argument)) is None:
                 raise _UNKNOWN.error(request.argument)
+            LocalRights(local, rights).validate_service(request.argument, "read")
             view = agent_service_view(found)
             found_hash = content_hash(view)
             left = deadline - time.monotonic()
@@ -196,7 +236,7 @@ async def service(request: ApiRequest) -> ApiResponse:
                 response.headers.append(("X-Consul-Contenthash", found_hash))
                 return response
             with suppress(TimeoutError):  # the next round returns the unchanged content
-                async with asyncio.timeout(left):
+                async with asyncio.timeout(left), until_rights_change(request.agent, rights):
                     await waiter.event.wait()
 
 
@@ -204,21 +244,27 @@ async def service(request: ApiRequest) -> ApiResponse:
 
 
 @routes.get(
-    "/v1/agent/health/service/id/", _SERVICE, _FORMAT, *_health_answers(ServiceHealthView), _NO_ID
+    "/v1/agent/health/service/id/",
+    _SERVICE,
+    _FORMAT,
+    *_health_answers(ServiceHealthView),
+    _NO_ID,
+    READ_EACH,
 )
 async def health_by_id(request: ApiRequest) -> ApiResponse:
     """Return the health of a service of this agent; the status code shows it, too."""
     service_id = request.argument
     if not service_id:
         raise _NO_ID.error()
-    local = request.agent.local
+    local, rights = request.agent.local, await local_rights(request)
     found = local.services.get(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
         if _wants_text(request):  # Consul sends this text as JSON
             return _with_reason(json_response(reason, status=404), reason)
         return _health_response(request, reason, ServiceHealthView(CRITICAL, None, None))
-    health = service_health(local, found)
+    rights.validate_service(service_id, "read")
+    health = service_health(local, found, rights)
     return _health_response(request, health.aggregated_status, health)
 
 
@@ -228,27 +274,31 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     _FORMAT,
     *_health_answers(list[ServiceHealthView]),
     _NO_NAME,
+    Guard("service", ARGUMENT, "read"),
 )
 async def health_by_name(request: ApiRequest) -> ApiResponse:
     """Return the health of this agent's instances of a service, the worst as status."""
     name = request.argument
     if not name:
         raise _NO_NAME.error()
-    local = request.agent.local
+    local, rights = request.agent.local, await local_rights(request)
     found = [each for each in local.services.values() if each.definition.name == name]
     if not found:
         return _health_response(request, f"ServiceName {name} Not Found", [])
-    healths = [service_health(local, each) for each in sorted(found, key=lambda s: s.definition.id)]
+    found.sort(key=lambda each: each.definition.id)
+    healths = [service_health(local, each, rights) for each in found]
     return _health_response(request, worst(each.aggregated_status for each in healths), healths)
 
 
-def service_health(local: LocalState, found: LocalService) -> ServiceHealthView:
-    """Return the health by the service's own checks and the node's."""
+def service_health(
+    local: LocalState, found: LocalService, rights: LocalRights
+) -> ServiceHealthView:
+    """Return the health by the service's own checks and the node's. Hidden checks count too."""
     checks = local.checks_of(found.definition.id, with_node=True)
     status = worst(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
     )
-    shown = [_health_check(check, local.node_name) for check in checks]
+    shown = [_health_check(check, local.node_name) for check in checks if rights.shows(check)]
     return ServiceHealthView(status, agent_service_view(found), shown)
 
 
@@ -307,14 +357,16 @@ def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
     json_body(service_schema()),
     NO_SCRIPTS,
     Refusal(500, "ServiceTaggedAddresses['…'] …"),
+    WRITE_EACH,
 )
 async def register(request: ApiRequest) -> None:
     """Register a service with this agent."""
     definition = await _read_definition(request)
     replace = _REPLACE.is_in(request) and _REPLACE.of(request) in ("", "true")
     local = request.agent.local
-    await local.add_service(definition, client=_remote_client(request), replace_checks=replace)
-    await local.flush()
+    async with changing(request) as rights:
+        rights.validate_new_service(definition)
+        await local.add_service(definition, client=_remote_client(request), replace_checks=replace)
 
 
 def _remote_client(request: ApiRequest) -> str:
@@ -333,7 +385,8 @@ async def _read_definition(request: ApiRequest) -> ServiceDefinition:
         definition = await transformed(transforms, definition, "http", check_types)
     for warning in service_warnings(definition):
         logger.warning("%s", warning)
-    return definition
+    checks = tuple(msgspec.structs.replace(check, token="") for check in definition.checks)
+    return msgspec.structs.replace(definition, token=sync_token(request), checks=checks)
 
 
 async def read_definition(
@@ -349,9 +402,15 @@ async def read_definition(
     return definition
 
 
-@routes.put("/v1/agent/service/deregister/", _SERVICE, Refusal(500, "ServiceID missing"))
+@routes.put(
+    "/v1/agent/service/deregister/",
+    _SERVICE,
+    Refusal(500, "ServiceID missing"),
+    UNKNOWN_SERVICE,
+    WRITE_EACH,
+)
 async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if it does not exist."""
-    local = request.agent.local
-    await local.remove_service(request.argument)
-    await local.flush()
+    async with changing(request) as rights:
+        rights.validate_service(request.argument, "write")
+        await request.agent.local.remove_service(request.argument, sync_token(request))

@@ -6,15 +6,19 @@ import time
 
 import msgspec
 
+from registry.agent.access.revocation import until_rights_change
 from registry.agent.gossip.events import AgentEvent
 from registry.errors import TooLarge
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
 from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.operations import (
+    ARGUMENT,
     BYTES,
     BYTES_MEDIA,
+    EACH,
     Answer,
     Body,
+    Guard,
     Parameter,
     argument,
     rejections,
@@ -53,7 +57,17 @@ _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n
 _BODY_BYTES_MAX = 1 << 20
 
 
-@routes.put("/v1/event/fire/", _EVENT, DATACENTER, _NODE, _SERVICE, _TAG, _PAYLOAD, *_UNSENDABLE)
+@routes.put(
+    "/v1/event/fire/",
+    _EVENT,
+    DATACENTER,
+    _NODE,
+    _SERVICE,
+    _TAG,
+    _PAYLOAD,
+    *_UNSENDABLE,
+    Guard("event", ARGUMENT, "write"),
+)
 async def fire(request: ApiRequest) -> EventObject:
     """Fire an event."""
     event = AgentEvent(
@@ -72,14 +86,19 @@ async def fire(request: ApiRequest) -> EventObject:
 
 
 @routes.get(
-    "/v1/event/list", *BLOCKING, _NAME, Answer(list[EventObject], headers=("X-Consul-Index",))
+    "/v1/event/list",
+    *BLOCKING,
+    _NAME,
+    Answer(list[EventObject], headers=("X-Consul-Index",)),
+    Guard("event", EACH, "read"),
 )
 async def list_events(request: ApiRequest) -> ApiResponse:
     """List the latest events that this agent has received."""
     name, events = _NAME.of(request), request.agent.events
     deadline = time.monotonic() + request.options.wait_ms / 1000
     while True:
-        found = events.list(name)
+        rights = await request.agent.rights()
+        found = [each for each in events.list(name) if rights.allows("event", each.name, "read")]
         index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
         # Block while the index *equals* the given one: event indexes have no order.
@@ -87,4 +106,5 @@ async def list_events(request: ApiRequest) -> ApiResponse:
             response = json_response([event.to_api() for event in found])
             response.headers.append(("X-Consul-Index", str(index)))
             return response
-        await events.wait(left)
+        async with until_rights_change(request.agent, rights):
+            await events.wait(left)

@@ -8,7 +8,14 @@ import msgspec
 
 from registry.http.api import ApiRequest, HttpError, Parts, Routes
 from registry.http.bodies import json_body
-from registry.http.operations import BOOLEAN, TEXT, Parsed, Refusal, rejections
+from registry.http.operations import (
+    BOOLEAN,
+    TEXT,
+    Guard,
+    Parsed,
+    Refusal,
+    rejections,
+)
 from registry.http.params import NO_BOOL, NO_INT, parse_bool
 from registry.http.shapes.body_readers import fields, read_body, text
 from registry.http.shapes.views import View
@@ -33,8 +40,13 @@ _LOCAL_ONLY = Parsed(
     parse=parse_bool,
     invalid=Refusal(400, f"Bad request: Error parsing local-only: {NO_BOOL}"),
 )
-_NO_KEYS = Refusal(500, "no gossip encryption is in use on this agent, so there is no keyring")
+_NO_KEYS = Refusal(
+    500, "no gossip encryption is in use on this agent: Keyring is empty (encryption not enabled)"
+)
 _FAILURES = rejections("… error occurred:…", "… errors occurred:…")
+
+_READ = Guard("keyring", "", "read", Refusal(500, "Reading keyring denied by ACLs"))
+_WRITE = Guard("keyring", "", "write", Refusal(500, "Modifying keyring denied due to ACLs"))
 
 _KEYRING: Parts = (_RELAY_FACTOR, _LOCAL_ONLY, _NO_KEYS, *_FAILURES)
 _KEY = json_body({"type": "object", "properties": {"Key": TEXT}, "required": ["Key"]})
@@ -50,7 +62,7 @@ class PoolKeysObject(View, frozen=True):
     num_nodes: int
 
 
-@routes.get("/v1/operator/keyring", *_KEYRING)
+@routes.get("/v1/operator/keyring", *_KEYRING, _READ)
 async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
     """List the gossip keys."""
     return [
@@ -66,19 +78,19 @@ async def list_keys(request: ApiRequest) -> list[PoolKeysObject]:
     ]
 
 
-@routes.post("/v1/operator/keyring", *_KEYRING, _KEY)
+@routes.post("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE)
 async def install(request: ApiRequest) -> None:
     """Install a gossip key on all nodes."""
     await _run_in_pools(request, KeyOperation.INSTALL, await _key(request))
 
 
-@routes.put("/v1/operator/keyring", *_KEYRING, _KEY)
+@routes.put("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE)
 async def use(request: ApiRequest) -> None:
     """Make an installed gossip key the primary one, used to encrypt."""
     await _run_in_pools(request, KeyOperation.USE, await _key(request))
 
 
-@routes.delete("/v1/operator/keyring", *_KEYRING, _KEY)
+@routes.delete("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE)
 async def remove(request: ApiRequest) -> None:
     """Remove a gossip key from all nodes."""
     await _run_in_pools(request, KeyOperation.REMOVE, await _key(request))

@@ -1,29 +1,34 @@
 """`/debug/pprof/`: imitates Go's profiling endpoints for monitoring programs.
 
-Everything is rejected unless `enable_debug` is set. Go's profiles do not exist for Python, so only
-`cmdline` works. To profile a running agent, use py-spy.
+Everything is rejected unless `enable_debug` is set or access control is on. Go's profiles do not
+exist for Python, so only `cmdline` works. To profile a running agent, use py-spy.
 """
 
 from __future__ import annotations
 
+import re
 import sys
 
 from registry.http.acl.common import DISABLED
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.operations import PLAIN_TEXT, Refusal, argument
+from registry.http.operations import PLAIN_TEXT, Guard, Refusal, argument
 
 routes = Routes()
 
 UNKNOWN_PROFILE = Refusal(404, "Unknown profile")
 PROFILE = argument("profile", "The name of the profile.")
+_GUARD = Guard("operator", "", "read")
+
+#: The flags whose values can contain a gossip key or tokens.
+_SECRET_FLAGS = re.compile("(\0--?(?:encrypt|hcl)[=\0])[^\0]*")
 
 
-@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE)
-@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE)
+@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE, _GUARD)
+@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE, _GUARD)
 async def profile(request: ApiRequest) -> ApiResponse:
     """Return a profile of the agent's process; only `cmdline` exists."""
-    if not request.agent.config.enable_debug:
+    if not request.agent.config.enable_debug and not request.agent.config.acl.enabled:
         raise DISABLED.error()
     if PROFILE.of(request) != "cmdline":
         raise UNKNOWN_PROFILE.error()
-    return text_response("\0".join(sys.argv))
+    return text_response(_SECRET_FLAGS.sub(r"\1hidden", "\0".join(sys.argv)))

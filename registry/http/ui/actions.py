@@ -207,6 +207,9 @@ async def _remove_node(request: ApiRequest, target: _Target) -> str:
         text = f"the agent of {target.name} is running, and would register it again: stop it first"
         raise HttpError(409, text)
     if target.agent is not None and agent.datacenter == agent.config.datacenter:
+        rights = await agent.rights()
+        rights.validate("node", target.name, "write")
+        rights.validate("operator", "", "write")  # as for force-leave
         with suppress(NotFound):
             await agent.membership.force_leave(target.name)
     elif target.agent is not None:

@@ -142,7 +142,11 @@ async def overview(request: ApiRequest) -> OverviewObject:
     """
     query = FlappingChecks(now_ms=time.time_ns() // 1_000_000)
     found = await request.agent.read(query, request.options)
-    return OverviewObject(list(map(FlappingObject.of, found.value)), request.agent.pending_restart)
+    agent = request.agent
+    pending = agent.pending_restart
+    if pending and not (await agent.rights()).allows("agent", agent.node_name, "read"):
+        pending = ()
+    return OverviewObject(list(map(FlappingObject.of, found.value)), pending)
 
 
 @routes.get("/v1/internal/ui/cluster", DATACENTER)

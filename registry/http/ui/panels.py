@@ -10,12 +10,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
 from registry.agent.facade import AgentFacade
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import RegistryError
 from registry.hooks import PanelRequest
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
+from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
 from registry.http.pipeline import HTML_TYPE
 from registry.http.ui import panel_page
 from registry.http.ui.panel_page import PanelObject
@@ -24,14 +28,21 @@ from registry.plugins.guards import GuardedPanel
 routes = Routes()
 
 
-@routes.get("/v1/internal/ui/panels")
+@routes.get("/v1/internal/ui/panels", OPEN)
 async def panels(request: ApiRequest) -> list[PanelObject]:
     """List the panels that plugins add to the web UI.
 
-    Empty if this agent does not serve the UI.
+    Empty if this agent does not serve the UI. Panels that the token can never see are left out.
     """
     found = _panels(request.agent) if serves_ui(request.agent.config) else ()
-    return [shown for shown, _ in found]
+    rights = await request.agent.rights()
+    return [shown for shown, panel in found if _may_show(panel, rights, request.agent.node_name)]
+
+
+def _may_show(panel: GuardedPanel, rights: Rights, node: str) -> bool:
+    resource, name, access = panel.needs
+    named = node if name == OWN_NODE else name
+    return name in (ARGUMENT, EACH) or rights.allows(resource, named, access)
 
 
 def pages_of(config: AgentConfig) -> Routes:
@@ -56,6 +67,7 @@ async def _page(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:
+        await Guard("agent", OWN_NODE, "read").validate(request)  # it reports on the plugins
         shown = [each for each, _ in found]
         html = panel_page.listed(agent.node_name, agent.datacenter, shown, agent.plugins.report())
         return _answer(html, panel_page.LIST_POLICY)
@@ -72,8 +84,10 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: GuardedPanel) 
     subject, theme = query.pop("subject", ""), query.get("theme", "")
     if panel.page != "overview" and not subject:
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
+    query.pop("token", None)
+    rights = await Guard(*panel.needs).validate(replace(request, argument=subject))
     try:
-        html = await panel.draw(PanelRequest(subject=subject, query=query))
+        html = await panel.draw(PanelRequest(subject=subject, query=query, rights=rights))
     except RegistryError as problem:
         failed = panel_page.failed(shown, str(problem), theme)
         return _answer(failed, panel_page.FRAME_POLICY, 500)

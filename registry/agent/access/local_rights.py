@@ -1,0 +1,88 @@
+"""The rights that the services and checks of this node need.
+
+A service goes by its name, a check by its service, or by the node if it has none. Ids are shared
+by all clients, so a registration also needs the right for each record that it would replace.
+"""
+
+from __future__ import annotations
+
+from registry.acl.rights import ALL_RIGHTS, Need, Rights
+from registry.agent.local.maintenance import is_maintenance_id, maintenance_id
+from registry.agent.local.preparing import service_checks
+from registry.agent.local.records import LocalCheck
+from registry.agent.local.state import LocalState
+from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.errors import Decision, PermissionDenied, Rejected
+from registry.values.catalog import SERF_CHECK_ID
+from registry.values.quote import quote
+
+
+class LocalRights:
+    """What one token may do with the local records. `validate_*` raise `PermissionDenied`."""
+
+    def __init__(self, local: LocalState, rights: Rights) -> None:
+        self._local, self._rights = local, rights
+
+    def shows(self, check: LocalCheck) -> bool:
+        return self._rights.allows(*self._need(check.service_id, "read"))
+
+    def validate_service(self, service_id: str, access: str) -> None:
+        """With access control on, an unknown id raises `Rejected`, as in Consul."""
+        if service_id in self._local.services:
+            self._validate_owner(service_id, access)
+        elif self._rights is not ALL_RIGHTS:
+            raise Rejected(f"Unknown service {{{quote(service_id)} {{}}}}")
+
+    def validate_check_change(self, check_id: str) -> None:
+        """With access control on, an unknown id raises `Rejected`, as in Consul."""
+        if check := self._local.checks.get(check_id):
+            self._validate_owner(check.service_id, "write")
+        elif self._rights is not ALL_RIGHTS:
+            raise Rejected(f"Unknown check {quote(check_id)}")
+
+    def validate_new_service(self, service: ServiceDefinition) -> None:
+        self._rights.validate("service", service.name, "write")
+        if (service_id := service.id or service.name) in self._local.services:
+            self._validate_owner(service_id, "write")
+        if destination := (service.proxy or {}).get("DestinationServiceName"):
+            self._rights.validate("service", destination, "write")
+        for check in service_checks(service):
+            self._validate_check_id(check)
+
+    def validate_new_check(self, check: CheckDefinition) -> None:
+        """Raises `Rejected` if the check's service does not exist."""
+        if self._rights is ALL_RIGHTS:
+            return
+        self._local.validate_owner(check.service_id)
+        try:
+            self._validate_owner(check.service_id, "write")
+        except PermissionDenied as denied:
+            name = denied.name or check.service_id
+            text = f"{denied}: Missing {denied.resource}:write on {name}"
+            raise PermissionDenied(text, denied.decision) from None
+        self._validate_check_id(check)
+
+    def _validate_check_id(self, check: CheckDefinition) -> None:
+        check_id = check.id or check.name
+        if check_id in self._local.checks:
+            self.validate_check_change(check_id)
+        # A check with such an id would hide the node's failure, or block another's maintenance.
+        is_reserved = check_id == SERF_CHECK_ID or is_maintenance_id(check_id)
+        if is_reserved and check_id != maintenance_id(check.service_id):
+            self._validate_owner("", "write")
+
+    def _need(self, service_id: str, access: str) -> Need:
+        if not service_id:
+            return Need("node", self._local.node_name, access)
+        return Need("service", self._local.services[service_id].definition.name, access)
+
+    def _validate_owner(self, service_id: str, access: str) -> None:
+        """Validate the right on a service, or on the node if `service_id` is ""."""
+        rights, need = self._rights, self._need(service_id, access)
+        if rights.allows(*need):
+            return
+        if service_id and not rights.explain(need._replace(access="read")).allowed:
+            # The client sent an id, and must not learn the name behind it.
+            hidden = Decision(need._replace(name=""), False, rights.accessor, "", "")
+            raise PermissionDenied(decision=hidden)
+        raise PermissionDenied(decision=rights.explain(need))

@@ -1,0 +1,245 @@
+"""Finds the rights of a token for the agent's own decisions, and reports when they change.
+
+A server looks each token up in its own copy of the state. A client agent asks a server, and keeps
+the answer for the shortest of `token_ttl`, `policy_ttl` and `role_ttl` that applies. While no
+server can answer, `down_policy` decides:
+
+    deny            no rights
+    allow           what `default_policy = "allow"` gives without a token
+    extend-cache    the last answer, however old; no rights without one
+    async-cache     the same, and an old answer is also used while it is being renewed
+
+No policy extends a token beyond its expiration time. The agent master token needs no server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from registry.acl.rights import NO_RIGHTS, Rights
+from registry.acl.rules import AclRule
+from registry.agent.access.tokens import AgentTokens
+from registry.agent.clock import Clock, LoopClock, pause
+from registry.config.values import AgentConfig
+from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, Unavailable
+from registry.server.standing_tasks import StandingTasks
+from registry.state.acl.grants import Grant, ResolveToken, rights_of
+from registry.state.base import ReadOptions
+from registry.values.durations import SECOND
+
+if TYPE_CHECKING:
+    from registry.agent.facade import Backend
+
+logger = logging.getLogger("registry.agent")
+
+#: Tokens to remember. Unknown tokens are not kept, so that guessing cannot push out valid ones.
+KEPT_MAX: Final = 4096
+#: Time limit of one blocking read that waits for a change of rights.
+WAIT_MS: Final = 60_000
+#: Pause after that read has failed.
+RETRY_S: Final = 1.0
+#: Shortest time between two warnings about the down policy.
+WARNING_INTERVAL_S: Final = 10.0
+
+_DOWN_ALLOWED: Final = Rights(default_policy="allow")
+
+
+@dataclass(frozen=True, slots=True)
+class _Kept:
+    grant: Grant
+    rights: Rights
+    fresh_until: float  # on the monotonic clock
+
+
+class TokenResolver:
+    """The rights of tokens on one agent. Use: `await run()` in a task."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        tokens: AgentTokens,
+        backend: Backend,
+        count: Callable[[str], None] = lambda name: None,
+        clock: Clock | None = None,
+    ) -> None:
+        self._acl, self._is_server = config.acl, config.server
+        self._tokens, self._backend, self._count = tokens, backend, count
+        self._clock = clock or LoopClock()
+        self._master_rights = _master_rights(config.node_name)
+        self._kept: OrderedDict[str, _Kept] = OrderedDict()
+        self._warned_at = -math.inf
+        #: Token -> the listeners, each with the rights that it relies on.
+        self._listeners: dict[str, dict[Callable[[], None], Rights]] = {}
+        self._followers = StandingTasks(self._follow)
+        self._renewing: set[str] = set()
+        self._renewals: asyncio.Queue[str] = asyncio.Queue()  # has each kept token once at most
+        tokens.listeners.append(self._end_old_master)
+
+    async def run(self) -> None:
+        """Follow and renew tokens until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._followers.run())
+            while True:
+                group.create_task(self._renew(await self._renewals.get()))
+
+    async def rights(self, token: str) -> Rights:
+        """Return the rights of a token; "" is anonymous. Raises `TokenNotFound`, `Overloaded`."""
+        if self._is_master(token):
+            return self._master_rights
+        kept = self._kept.get(token)
+        if kept is not None and not self._is_server:
+            is_fresh = self._clock.monotonic() < kept.fresh_until
+            if is_fresh or self._acl.down_policy == "async-cache":
+                if not is_fresh and token not in self._renewing:
+                    self._renewing.add(token)
+                    self._renewals.put_nowait(token)
+                self._count("acl.token.cache_hit")
+                return self._unexpired(kept)
+        self._count("acl.token.cache_miss")
+        try:
+            await self._look_up(token)
+        except Overloaded:
+            raise  # a client can cause this, so it must not bring the down policy into force
+        except Unavailable as problem:
+            return self._while_down(token, problem)
+        return self._unexpired(self._kept.get(token))
+
+    def _is_master(self, token: str) -> bool:
+        given, master = (
+            each.encode("utf-8", "surrogatepass") for each in (token, self._tokens.agent_master)
+        )
+        return bool(master) and hmac.compare_digest(given, master)
+
+    def _left_ms(self, kept: _Kept | None) -> float:
+        """Return the time until the token expires."""
+        if kept is None or not kept.grant.expires_ms:
+            return math.inf
+        return kept.grant.expires_ms - self._clock.wall() * 1000
+
+    def _unexpired(self, kept: _Kept | None) -> Rights:
+        if kept is None or self._left_ms(kept) <= 0:
+            raise TokenNotFound
+        return kept.rights
+
+    def _while_down(self, token: str, problem: Unavailable) -> Rights:
+        policy, now = self._acl.down_policy, self._clock.monotonic()
+        if now - self._warned_at >= WARNING_INTERVAL_S:
+            self._warned_at = now
+            logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, problem)
+        if policy == "allow":
+            return _DOWN_ALLOWED
+        if policy == "deny" or token not in self._kept:
+            return NO_RIGHTS
+        return self._unexpired(self._kept[token])
+
+    # Asking servers
+
+    async def _look_up(self, token: str, index: int = 0) -> int:
+        """Read and keep the token's grant after the state is newer than `index`. Return the index.
+
+        A server's own copy counts as a cache while that server has no leader.
+        """
+        if not token.isprintable():  # invalid UTF-8 cannot be sent, and no token has it
+            raise TokenNotFound
+        query = ResolveToken(secret=token)
+        wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._kept.get(token))))) + 1
+        mode = "stale" if self._is_server else "default"
+        options = ReadOptions(mode=mode, min_index=index, wait_ms=wait_ms)
+        found = await self._backend.read(query, options)
+        self._keep(token, found.value)
+        if self._is_server and found.value is None:  # this copy may not have a new token yet
+            self._keep(token, (await self._backend.read(query, ReadOptions())).value)
+        elif not found.known_leader:
+            raise NoLeader
+        return found.index or 1
+
+    async def _renew(self, token: str) -> None:
+        with suppress(RegistryError):  # the next request tries again
+            await self._look_up(token)
+        self._renewing.discard(token)
+
+    def _keep(self, token: str, grant: Grant | None) -> None:
+        before = self._kept.pop(token, None)
+        if grant is None:
+            return
+        rights = before.rights if before and before.grant == grant else self._compile(grant)
+        acl = self._acl
+        role_ttl_ns = acl.role_ttl_ns if grant.has_roles else math.inf
+        ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns, role_ttl_ns) / SECOND
+        self._kept[token] = _Kept(grant, rights, self._clock.monotonic() + ttl_s)
+        if len(self._kept) > KEPT_MAX:
+            self._kept.popitem(last=False)
+
+    def _compile(self, grant: Grant) -> Rights:
+        return rights_of(grant, self._acl.default_policy)
+
+    # Changes
+
+    @contextmanager
+    def following(self, token: str, rights: Rights, changed: Callable[[], None]) -> Iterator[None]:
+        """Call `changed`, once or more, if the token no longer has `rights` during the block.
+
+        This does not wait for a TTL. All listeners of one token share one blocking read.
+        """
+        if token not in self._listeners:
+            self._listeners[token] = {}
+            self._update_followers()
+        listeners = self._listeners[token]
+        listeners[changed] = rights
+        if (kept := self._kept.get(token)) and rights.accessor and kept.rights is not rights:
+            changed()
+        try:
+            yield
+        finally:
+            del listeners[changed]
+            if not listeners:
+                del self._listeners[token]
+                self._update_followers()
+
+    def _update_followers(self) -> None:
+        self._followers.replace(
+            {each: each for each in self._listeners if not self._is_master(each)}
+        )
+
+    def _end_old_master(self) -> None:
+        self._update_followers()
+        for token, listeners in self._listeners.items():
+            if self._master_rights in listeners.values() and not self._is_master(token):
+                self._announce(token, NO_RIGHTS)
+
+    async def _follow(self, token: str) -> None:
+        index = 0
+        while True:
+            rights = NO_RIGHTS
+            with suppress(RegistryError):
+                try:
+                    seen, index = index, 0
+                    index = await self._look_up(token, seen)
+                    rights = self._unexpired(self._kept.get(token))
+                except Unavailable as problem:
+                    rights = self._while_down(token, problem)
+            self._announce(token, rights)
+            if not index or rights is NO_RIGHTS:
+                await pause(self._clock, RETRY_S)
+
+    def _announce(self, token: str, rights: Rights) -> None:
+        for changed, relied_on in self._listeners.get(token, {}).items():
+            if relied_on is not rights:
+                changed()
+
+
+def _master_rights(node: str) -> Rights:
+    return Rights(
+        (
+            AclRule("agent", node, False, "write", "agent master token"),
+            AclRule("node", "", True, "read", "agent master token"),
+        )
+    )
