@@ -96,11 +96,11 @@ class Membership(Protocol):
         ...
 
     async def keys(
-        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
+        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
     ) -> list[PoolKeys]:
         """List, install, use or remove a gossip key in each pool of this agent, the WAN pool first.
 
-        Empty if gossip is not encrypted.
+        Empty if gossip is not encrypted. A client agent asks a server, with `token`.
         """
         ...
 

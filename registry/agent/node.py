@@ -21,8 +21,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TextIO
 
+from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.facade import AgentFacade, Membership
+from registry.agent.facade import AgentFacade, Backend, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
 from registry.agent.gossip.joining import join_at_start, join_plans, keep_joining
@@ -212,8 +213,9 @@ class AgentNode:
         """Run all parts around the role. They stop when the context ends."""
         config, loaded, backend = self.config, self._startup.loaded, role.backend
         local = LocalState(config, self.plugins.check_type, backend, self.data_dir)
-        orders = Orders(local, backend, files=lambda: reloader.loaded.service_files)
-        sync = AntiEntropy(local, backend, self.node_id, lambda: len(pools.members()), orders)
+        own = OwnBackend(backend, self.tokens) if config.acl.enabled else backend
+        orders = Orders(local, own, files=lambda: reloader.loaded.service_files)
+        sync = AntiEntropy(local, own, self.node_id, lambda: len(pools.members()), orders)
 
         def on_event(name: str, payload: bytes) -> None:
             if name == NEW_LEADER:
@@ -250,6 +252,8 @@ class AgentNode:
             from registry.agent.access.resolver import TokenResolver  # late: keeps the start short
 
             facade.resolver = TokenResolver(config, self.tokens, backend, self._metrics.count)
+            local.acting_as = lambda token: facade.acting_as(token or self.tokens.default)
+            self.tokens.listeners.append(sync.trigger_full)
         watches = Watches(facade, self._front_ends.render_watch)
         faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = StandingTasks(partial(feed, self._metrics))
@@ -287,7 +291,7 @@ class AgentNode:
                 tasks += [group.create_task(face.run()) for face in faces]
                 tasks.append(group.create_task(metrics_feed.run()))
                 if not config.disable_coordinates:
-                    tasks.append(group.create_task(self._coordinates(facade, pools).run()))
+                    tasks.append(group.create_task(self._coordinates(own, pools).run()))
                 if not config.disable_remote_exec:
                     tasks.append(group.create_task(RemoteExec(facade).run()))
                 watches.replace(loaded.watches)
@@ -351,10 +355,10 @@ class AgentNode:
             for task in (stopping, joined, *joining):
                 task.cancel()
 
-    def _coordinates(self, facade: AgentFacade, pools: Pools) -> CoordinateSync:
+    def _coordinates(self, backend: Backend, pools: Pools) -> CoordinateSync:
         config = self.config
         return CoordinateSync(
-            facade.backend,
+            backend,
             node=config.node_name,
             datacenter=config.datacenter,
             own=pools.coordinate,

@@ -22,6 +22,7 @@ import msgspec
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import AgentEvent
 from registry.agent.processes import CannotStart, run_process
+from registry.errors import PermissionDenied
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.locks import KvLock
@@ -116,6 +117,8 @@ class RemoteExec:
             base = f"{note.prefix}/{note.session}"
             async with self._free:
                 await self._execute(note.session, base)
+        except PermissionDenied as denied:
+            logger.warning("remote exec blocked by ACLs: event=%s error=%s", event.id, denied)
         except Exception:
             logger.warning("remote exec failed: event=%s", event.id, exc_info=True)
 
@@ -134,11 +137,14 @@ class RemoteExec:
                 output.close()
         await self._write(session, f"{own}/exit", str(status).encode())
 
+    def _own(self) -> AgentFacade:
+        return self._agent.acting_as(self._agent.tokens.agent)
+
     async def _job(self, key: str) -> RemoteCommand | None:
         """Read the job. The read is consistent, because another server may not have the new key
         yet."""
         options = ReadOptions(datacenter=self._agent.datacenter, mode="consistent")
-        entry = (await self._agent.read(KvGet(key=key.encode()), options)).value
+        entry = (await self._own().read(KvGet(key=key.encode()), options)).value
         return None if entry is None else msgspec.json.decode(entry.value, type=RemoteCommand)
 
     async def _publish(self, session: str, own: str, output: Output, heartbeat_s: float) -> None:
@@ -157,7 +163,7 @@ class RemoteExec:
     async def _write(self, session: str, key: str, value: bytes) -> bool:
         """Write a key with the session's lock. Returns False if the session has ended."""
         return (
-            await self._agent.write(KvLock(key=key.encode(), value=value, session=session)) is True
+            await self._own().write(KvLock(key=key.encode(), value=value, session=session)) is True
         )
 
 

@@ -143,7 +143,8 @@ class Answerer:
         if isinstance(step, Choose):
             return await self._apply_filters(step)
         is_local = step.datacenter in ("", rules.datacenter)
-        agent = self.agent if is_local else self.agent.elsewhere(step.datacenter)
+        here = self.agent.acting_as(self.agent.tokens.default)
+        agent = here if is_local else here.elsewhere(step.datacenter)
         if agent is None:
             raise NoPath
         async with asyncio.timeout(LIMIT_S):

@@ -52,7 +52,7 @@ class OneMember:
         raise NotFound(f"No node found with name '{node}'")
 
     async def keys(
-        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
+        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
     ) -> list[PoolKeys]:
         return []
 

@@ -71,6 +71,7 @@ class TokenResolver:
         clock: Clock | None = None,
     ) -> None:
         self._acl, self._is_server = config.acl, config.server
+        self._datacenter = config.datacenter
         self._tokens, self._backend, self._count = tokens, backend, count
         self._clock = clock or LoopClock()
         self._master_rights = _master_rights(config.node_name)
@@ -147,8 +148,6 @@ class TokenResolver:
 
         A server's own copy counts as a cache while that server has no leader.
         """
-        if not token.isprintable():  # invalid UTF-8 cannot be sent, and no token has it
-            raise TokenNotFound
         query = ResolveToken(secret=token)
         wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._kept.get(token))))) + 1
         mode = "stale" if self._is_server else "default"
@@ -179,7 +178,7 @@ class TokenResolver:
             self._kept.popitem(last=False)
 
     def _compile(self, grant: Grant) -> Rights:
-        return rights_of(grant, self._acl.default_policy)
+        return rights_of(grant, self._acl.default_policy, self._datacenter)
 
     # Changes
 

@@ -3,12 +3,19 @@
 A service of this agent is read from the local state and needs no server. Other services and nodes
 are followed with blocking reads of the catalog. The checks of the node also count, because a
 service is only as healthy as its node.
+
+With access control on, the check sees what its token may read. Only a local alias from a file needs
+no token.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import nullcontext
+from typing import TYPE_CHECKING
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.agent.access.revocation import until_rights_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
 from registry.agent.local.records import LocalCheck
@@ -16,6 +23,9 @@ from registry.errors import RegistryError
 from registry.hooks import CheckField, CheckResult, CheckType
 from registry.state.base import ReadOptions
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
+
+if TYPE_CHECKING:
+    from registry.agent.facade import AgentFacade
 
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000
@@ -28,7 +38,17 @@ class AliasRunner(BoundRunner):
 
     async def run(self) -> CheckResult:
         """Return the current state, from the local state or from the catalog."""
-        return self._local_result() if self._is_local else (await self._remote_result(0))[1]
+        if not self._is_local:
+            return (await self._remote_result(0))[1]
+        agent = self._agent()
+        return self._local_result(await agent.rights() if agent else ALL_RIGHTS)
+
+    def _agent(self) -> AgentFacade | None:
+        """Return the agent with the check's token, or None if the check needs no rights."""
+        context = self.context
+        if context.acting_as is None or (self._is_local and context.is_from_file):
+            return None
+        return context.acting_as(self.definition.token)
 
     @property
     def _is_local(self) -> bool:
@@ -42,14 +62,25 @@ class AliasRunner(BoundRunner):
 
     async def _follow_local(self, report: Report) -> None:
         while True:
+            agent = self._agent()
+            try:
+                rights = await agent.rights() if agent else ALL_RIGHTS
+            except RegistryError as problem:
+                report(_failure(problem))
+                await pause(self.context.clock, RETRY_SECONDS_MAX)
+                continue
             with self.context.local.waiting(self.definition.alias_service) as waiter:
-                report(self._local_result())
-                await waiter.event.wait()
+                report(self._local_result(rights))
+                async with until_rights_change(agent, rights) if agent else nullcontext():
+                    await waiter.event.wait()
 
-    def _local_result(self) -> CheckResult:
-        local = self.context.local
-        exists = local.has_service(self.definition.alias_service)
-        return self._result(self.context.node_name, local.check_views().values(), exists=exists)
+    def _local_result(self, rights: Rights) -> CheckResult:
+        local, node = self.context.local, self.context.node_name
+        service = local.services.get(self.definition.alias_service)
+        exists = service is not None and rights.allows("service", service.definition.name, "read")
+        sees_node = rights.allows("node", node, "read")
+        checks = (each for each in local.check_views().values() if each.service_id or sees_node)
+        return self._result(node, checks, exists=exists)
 
     async def _follow_catalog(self, report: Report) -> None:
         index, failures = 0, 0
@@ -59,9 +90,7 @@ class AliasRunner(BoundRunner):
                 failures = 0
                 report(result)
             except RegistryError as problem:
-                report(
-                    CheckResult(CRITICAL, f"Failure checking aliased node or service: {problem}")
-                )
+                report(_failure(problem))
                 index = 0
                 await pause(self.context.clock, min(RETRY_SECONDS * 2**failures, RETRY_SECONDS_MAX))
                 failures += 1
@@ -74,7 +103,10 @@ class AliasRunner(BoundRunner):
             raise RegistryError("this agent knows no servers")
         node = self.definition.alias_node or self.context.node_name
         options = ReadOptions(min_index=index, wait_ms=WAIT_MS, mode="stale")
-        answer = await self.context.backend.read(NodeHealth(node=node), options)
+        agent = self._agent()
+        answer = await (agent or self.context.backend).read(NodeHealth(node=node), options)
+        if agent and not answer.value:  # a hidden node has no failing checks, and would pass
+            (await agent.rights()).validate("node", node, "read")
         services = [service.id for found in answer.value for service in found.services]
         checks = (check for found in answer.value for check in found.checks)
         exists = self.definition.alias_service in ("", *services)
@@ -93,6 +125,10 @@ class AliasRunner(BoundRunner):
         own = self.context.check_id if node == self.context.node_name else ""
         others = (check for check in checks if check.check_id != own)
         return worst([check for check in others if check.service_id in ("", service_id)])
+
+
+def _failure(problem: RegistryError) -> CheckResult:
+    return CheckResult(CRITICAL, f"Failure checking aliased node or service: {problem}")
 
 
 def worst(checks: list[LocalCheck | Check]) -> CheckResult:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from registry.agent.clock import Clock
 from registry.agent.http_clients import HttpClients
-from registry.agent.local.records import LocalCheck
+from registry.agent.local.records import LocalCheck, LocalService
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult
 from registry.state.topics import Waiter
@@ -47,6 +47,8 @@ Report = Callable[[CheckResult], None]
 
 class LocalView(Protocol):
     """The services and checks of this node, as far as runners can read them."""
+
+    services: dict[str, LocalService]
 
     def has_service(self, service_id: str) -> bool: ...
     def check_views(self) -> Mapping[str, LocalCheck]: ...

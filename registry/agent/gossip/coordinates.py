@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from registry.agent.facade import Backend
-from registry.errors import RegistryError
+from registry.errors import PermissionDenied, RegistryError
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import GetCoordinates, NodeCoordinate, UpdateCoordinates
 from registry.values.coordinates import Coordinate
@@ -42,6 +42,10 @@ class CoordinateSync:
         while True:
             try:
                 stored = await self.send()
+            except PermissionDenied as denied:
+                logger.warning("Coordinate update blocked by ACLs: error=%s", denied)
+                await asyncio.sleep(self.pause_s())
+                continue
             except RegistryError as problem:
                 logger.debug("coordinate was not written: error=%s", problem)
                 stored = False

@@ -55,7 +55,7 @@ class Pools:
         self.lan = GossipPool(lan)
         self.wan = GossipPool(wan) if wan is not None else None
         #: For client agents: changes keys through a server, which is also in the WAN pool.
-        self.ask_server_for_keys: Callable[[KeysCall], Awaitable[list[PoolKeys]]] | None = None
+        self.ask_server_for_keys: Callable[[KeysCall, str], Awaitable[list[PoolKeys]]] | None = None
 
     async def start(self) -> None:
         """Bind the ports. Raises `ConfigError` with one line if a port is in use."""
@@ -170,12 +170,13 @@ class Pools:
                 await self.wan.force_leave(name, prune=prune)
 
     async def keys(
-        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
+        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
     ) -> list[PoolKeys]:
         """Change keys in all pools of the datacenter, the WAN pool first. Empty without
         encryption."""
         call = KeysCall(operation, key, relay_factor)
-        return await (self.ask_server_for_keys or self.change_keys)(call)
+        ask = self.ask_server_for_keys
+        return await (ask(call, token) if ask else self.change_keys(call))
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Like `keys`, but only in the pools that this agent is in."""

@@ -9,6 +9,10 @@ A record that changes while it is written keeps its mark, so that no change is l
 
 For a service with EnableTagOverride the tags in the catalog win. Records that only the catalog has
 are removed, except the gossip check and the servers' own service, which the leader maintains.
+
+With access control on, each record is written with its own token, and the node with the agent
+token. A denial is no failure of the sync: the record loses its mark, so that it holds up no other
+record, and a later full sync finds it again.
 """
 
 from __future__ import annotations
@@ -16,7 +20,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -27,7 +32,7 @@ from registry.agent.local.orders import Orders
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.config.values import AgentConfig
-from registry.errors import RegistryError, Rejected
+from registry.errors import PermissionDenied, RegistryError, Rejected
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
@@ -43,6 +48,9 @@ CatalogWrite = Callable[[], Awaitable[None]]
 #: failure is an election, which is over in a second. It ends long because a thousand agents must
 #: not add load to an outage.
 RETRY_S, RETRY_S_MAX = 0.25, 15.0
+#: Time from a denial to the next full sync, doubled while denials continue. It starts short because
+#: tokens are often created a moment after the agent has started.
+AFTER_DENIAL_S, AFTER_DENIAL_S_MAX = 1.0, 120.0
 #: Shortest time between two full syncs if a hint requested the second one.
 HINT_INTERVAL_S = 1.0
 #: Time from an edit of the files to the next full sync; further edits in this time share it.
@@ -95,6 +103,9 @@ class AntiEntropy:
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
         self._failures = 0
+        #: What the servers have denied since the last full sync began: ("service", id) and so on.
+        self._denied: set[tuple[str, str]] = set()
+        self._after_denial_s = AFTER_DENIAL_S
         local.flush = self.flush
 
     # Requesting a sync
@@ -193,17 +204,36 @@ class AntiEntropy:
     async def sync_full(self) -> None:
         """Compare with the catalog, then write the differences. Raises `RegistryError`."""
         async with self._syncing:
+            longer_s = min(2 * self._after_denial_s, AFTER_DENIAL_S_MAX)
+            self._after_denial_s = longer_s if self._denied else AFTER_DENIAL_S
+            self._denied.clear()
             if self._orders is not None:
-                await self._orders.execute_all()  # first, so that removed services stay removed
+                with self._unless_denied("node", self._node.node):
+                    await self._orders.execute_all()  # first, so that removed services stay removed
             await self._compare()
             await self._write_marked()
             if self._orders is not None:
-                await self._orders.store_sources()
+                with self._unless_denied("node", self._node.node):
+                    await self._orders.store_sources()
+
+    @contextmanager
+    def _unless_denied(self, kind: str, name: str) -> Iterator[None]:
+        """End the block at a denial, which is logged and retried by a full sync."""
+        try:
+            yield
+        except PermissionDenied as denied:
+            if (kind, name) not in self._denied:
+                text = "sync blocked by ACLs: %s=%s accessor=%s error=%s"
+                logger.warning(text, kind, name, denied.accessor, denied)
+            self._denied.add((kind, name))
+            self._sync_fully_by(self._clock.monotonic() + self._after_denial_s)
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
-        known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
-        checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
+        known, checks = None, []  # what the agent token cannot read is written again
+        with self._unless_denied("node", self._node.node):
+            known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
+            checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
         # No `await` from here to the end, so local changes cannot interleave.
         self._node_in_sync = known is not None and _same_node(self._node, known.node)
         self._compare_services({} if known is None else {each.id: each for each in known.services})
@@ -232,6 +262,8 @@ class AntiEntropy:
 
     async def _write_marked(self) -> None:
         await self._write_all(self._removals())
+        if not self._local.removed_services and not self._local.removed_checks:
+            self._local.removal_tokens.clear()
         if not self._node_in_sync:
             # First and alone: the other writes can then skip the node and run concurrently.
             await self._register_node()
@@ -251,7 +283,9 @@ class AntiEntropy:
         ]
 
     async def _remove_service(self, service_id: str) -> None:
-        await self._write(Deregister(node=self._node.node, service_id=service_id))
+        await self._remove(
+            "service", service_id, Deregister(node=self._node.node, service_id=service_id)
+        )
         if service := self._local.services.get(service_id):
             # The service was registered again while it was being removed.
             self._local.unsynced_services[service_id] = service
@@ -261,20 +295,25 @@ class AntiEntropy:
         for check_id, owner in list(self._local.removed_checks.items()):
             if owner == service_id:
                 del self._local.removed_checks[check_id]
-        logger.info("Deregistered service: service=%s", service_id)
 
     async def _remove_check(self, check_id: str) -> None:
-        await self._write(Deregister(node=self._node.node, check_id=check_id))
+        await self._remove("check", check_id, Deregister(node=self._node.node, check_id=check_id))
         if check := self._local.checks.get(check_id):
             self._local.mark_unsynced(check)
         self._local.removed_checks.pop(check_id, None)
-        logger.info("Deregistered check: check=%s", check_id)
+
+    async def _remove(self, kind: str, name: str, command: Deregister) -> None:
+        """After a denial, a full sync finds the record and removes it with the agent token."""
+        with self._unless_denied(kind, name):
+            await self._write(command, self._local.removal_tokens.get((kind, name)))
+            logger.info("Deregistered %s: %s=%s", kind, kind, name)
 
     async def _register_node(self) -> None:
         node = self._node
-        await self._write(node)
+        with self._unless_denied("node", node.node):
+            await self._write(node)
+            logger.info("Synced node info")
         self._node_in_sync = node == self._node
-        logger.info("Synced node info")
 
     def _registrations(self) -> list[CatalogWrite]:
         services = self._local.unsynced_services
@@ -290,19 +329,49 @@ class AntiEntropy:
         """Register a service and its checks in one write, so that readers never see only a part."""
         record = _catalog_service(service) if service else None
         sent = tuple(_catalog_check(check, self._node.node) for check in checks)
-        await self._write(replace(self._node, service=record, checks=sent, skip_node_update=True))
-        if record is not None:
-            if self._local.unsynced_services.get(record.id) is service:
-                del self._local.unsynced_services[record.id]
-            logger.info("Synced service: service=%s", record.id)
+        command = replace(self._node, service=record, checks=sent, skip_node_update=True)
+        if service is not None:
+            service_id = service.definition.id
+            with self._unless_denied("service", service_id):
+                await self._write_checks(command, service.definition.token)
+                self._denied.discard(("service", service_id))
+                logger.info("Synced service: service=%s", service_id)
+            if self._local.unsynced_services.get(service_id) is service:
+                del self._local.unsynced_services[service_id]
+        else:
+            await self._register_checks(command, checks)
         for check, written in zip(checks, sent, strict=True):
             is_current = self._local.unsynced_checks.get(check.check_id) is check
             if is_current and _same_check(check, written):
                 del self._local.unsynced_checks[check.check_id]
+
+    async def _register_checks(self, command: Register, checks: list[LocalCheck]) -> None:
+        """Write checks of one service or of the node, with one write for each token."""
+        service_id = checks[0].service_id
+        owner = self._local.services.get(service_id)
+        by_token: dict[str | None, list[Check]] = {}
+        for check, record in zip(checks, command.checks, strict=True):
+            token = check.definition.token or (owner.definition.token if owner else None)
+            by_token.setdefault(token, []).append(record)
+        for token, records in by_token.items():
+            try:
+                with self._unless_denied("check", records[0].check_id):
+                    await self._write_checks(replace(command, checks=tuple(records)), token)
+            except Rejected:  # expected if the catalog lacks the service because of a denial
+                if ("service", service_id) not in self._denied:
+                    raise
+
+    async def _write_checks(self, command: Register, token: str | None) -> None:
+        await self._write(command, token)
+        for check in command.checks:
             logger.info("Synced check: check=%s", check.check_id)
 
-    async def _write(self, command: Command) -> None:
-        result: Any = await self._backend.write(command)
+    async def _write(self, command: Command, token: str | None = None) -> None:
+        """Write with the token of a service or check, or with the agent token if it is None."""
+        backend = self._backend
+        if token is not None and self._local.config.acl.enabled:
+            backend = backend.acting_as(token)
+        result: Any = await backend.write(command)
         if isinstance(result, Refused):
             raise Rejected(result.reason)
 

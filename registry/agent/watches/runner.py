@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from copy import copy
 from dataclasses import dataclass
 from typing import Any
 
@@ -44,13 +45,25 @@ class Watches:
         self._facade = facade
         self._render = render
         self._tasks = StandingTasks(self._follow)
+        self._watches: list[Watch] = []
+        self._default_token = facade.tokens.default
+        facade.tokens.listeners.append(self._use_default_token)
 
     def replace(self, definitions: Iterable[WatchDefinition]) -> None:
         """Replace all watches. Each new one calls its handler with the current state.
 
         Raises `ConfigError` if a definition is invalid; then the old watches keep running.
         """
-        watches = self.prepare(definitions)
+        self._start(self.prepare(definitions))
+
+    def _use_default_token(self) -> None:
+        """Restart the watches without a token of their own if the default token has changed."""
+        if self._default_token != self._facade.tokens.default:
+            self._default_token = self._facade.tokens.default
+            self._start([each if each.definition.token else copy(each) for each in self._watches])
+
+    def _start(self, watches: list[Watch]) -> None:
+        self._watches = watches
         self._tasks.replace({str(number): watch for number, watch in enumerate(watches)})
 
     def prepare(self, definitions: Iterable[WatchDefinition]) -> list[Watch]:

@@ -12,8 +12,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.facade import AgentFacade, Events
-from registry.agent.local.state import LocalState
+from registry.agent.access.revocation import until_rights_change
+from registry.agent.facade import AgentFacade
 from registry.config.definitions import WatchDefinition
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
@@ -45,10 +45,11 @@ _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
 
 def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
     """Yield indexes and values; a value may equal the previous one. Raises `RegistryError`."""
+    facade = facade.acting_as(watch.token or facade.tokens.default)
     if watch.type == "event":
-        return _events(facade.events, watch.name)
+        return _events(facade, watch.name)
     if watch.type == "agent_service":
-        return _local_service(facade.local, watch.service_id)
+        return _local_service(facade, watch.service_id)
     return _blocking_reads(facade, watch)
 
 
@@ -67,22 +68,24 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
         index = result.index if result.index >= index else 0
 
 
-async def _events(events: Events, name: str) -> Results:
+async def _events(facade: AgentFacade, name: str) -> Results:
     """Yield user events with this name, or all: first the stored ones, then new ones."""
-    seen = None
+    seen, events = None, facade.events
     while True:
-        found = events.list(name)
+        rights = await facade.rights()
+        found = [each for each in events.list(name) if rights.allows("event", each.name, "read")]
         last = event_index(found[-1].id) if found else 0
         if last == seen:
-            await events.wait(WAIT_S)
+            async with until_rights_change(facade, rights):
+                await events.wait(WAIT_S)
         else:
             yield last, new_events([event.to_api() for event in found], seen or 0)
             seen = last
 
 
-async def _local_service(local: LocalState, service_id: str) -> Results:
+async def _local_service(facade: AgentFacade, service_id: str) -> Results:
     """Yield a service of this agent; waits while it is not registered."""
-    seen, indexes = None, count(1)
+    seen, indexes, local = None, count(1), facade.local
     while True:
         service = local.services.get(service_id)
         if service is None or service.definition is seen:
@@ -90,4 +93,5 @@ async def _local_service(local: LocalState, service_id: str) -> Results:
                 await waiter.event.wait()
         else:
             seen = service.definition
+            (await facade.rights()).validate("service", seen.name, "read")
             yield next(indexes), service

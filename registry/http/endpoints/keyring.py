@@ -120,7 +120,9 @@ async def _run_in_pools(request: ApiRequest, operation: KeyOperation, key: bytes
     if _LOCAL_ONLY.of(request) and operation is not KeyOperation.LIST:
         reason = "local-only can only be set for list requests"
         raise HttpError(400, f"Bad request: Invalid use of local-only: {reason}")
-    pools = await agent.membership.keys(operation, key, relay_factor=relay_factor)
+    pools = await agent.membership.keys(
+        operation, key, relay_factor=relay_factor, token=agent.token
+    )
     if not pools:
         raise _NO_KEYS.error()
     if failures := [failure for pool in pools for failure in _pool_errors(pool, agent.datacenter)]:

@@ -38,7 +38,7 @@ class KeyringPools(OneMember):
         self.asked: list[tuple[KeyOperation, bytes, int]] = []
 
     async def keys(
-        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0
+        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
     ) -> list[PoolKeys]:
         self.asked.append((operation, key, relay_factor))
         return self.answers

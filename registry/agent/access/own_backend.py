@@ -1,0 +1,37 @@
+"""The backend for the agent's own reads and writes: its node, its coordinate and its orders."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from registry.agent.access.tokens import AgentTokens
+from registry.agent.facade import Backend
+from registry.server.rpc.calls import Call
+from registry.state.base import Command, Query, ReadOptions, ReadResult
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class OwnBackend:
+    """A `Backend` that sends the current agent token with each request."""
+
+    backend: Backend
+    tokens: AgentTokens
+
+    def acting_as(self, token: str) -> Backend:
+        """Return the backend for a service or check with this token; "" is the default token."""
+        return self.backend.acting_as(token or self.tokens.default or self.tokens.agent)
+
+    async def write(self, command: Command) -> Any:
+        return await self.acting_as(self.tokens.agent).write(command)
+
+    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        return await self.acting_as(self.tokens.agent).read(query, options)
+
+    async def ask(self, call: Call[T]) -> T:
+        return await self.acting_as(self.tokens.agent).ask(call)
+
+    def statistics(self) -> dict[str, dict[str, str]]:
+        return self.backend.statistics()
