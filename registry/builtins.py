@@ -11,6 +11,7 @@ from pathlib import Path
 from registry.hooks import (
     CheckType,
     DefinitionSource,
+    KeyService,
     StorageEngine,
     WatchHandler,
     hookimpl,
@@ -48,6 +49,13 @@ def registry_watch_handlers() -> list[WatchHandler]:
     from registry.agent.watches.handlers import builtin_watch_handlers
 
     return builtin_watch_handlers()
+
+
+@hookimpl
+def registry_key_services() -> list[KeyService]:
+    from registry.server.secrets.key_file import unwrap, wrap
+
+    return [KeyService(name="file", wrap=wrap, unwrap=unwrap)]
 
 
 def _open_rocks(directory: Path) -> Store:

@@ -167,6 +167,10 @@ class ConnectionLost(Unavailable):
         super().__init__(f"lost the connection to {address}: {reason}")
 
 
+class SecretUnavailable(RegistryError):
+    """A secret value cannot be encrypted or decrypted: a key is missing or wrong."""
+
+
 class ProtocolError(RegistryError):
     """A protocol was violated."""
 

@@ -242,6 +242,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     | "reset" | "" | None |
     | "complete" | "" | None |
 
+    The `Value` of a secret is None, and its `Secret` is True.
+
     A `value` of None means that the object was deleted, or that the member left. "reset" means that
     earlier changes may be missing: the complete state follows as changes with one index, and
     objects that are not among them no longer exist. It is the first change for a new sink, and
@@ -299,7 +301,8 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
     """A requested write of one key.
 
     `verb` is "set", "cas", "lock", "unlock", "delete", "delete-cas" or "delete-tree" (`key` is then
-    the prefix). `value` is None for deletions.
+    the prefix). `value` is None for deletions. With `secret`, the value is the plain text of a
+    secret: do not log or store it. The text of a refusal or an exception is then not shown.
     """
 
     verb: str
@@ -307,6 +310,7 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
     value: bytes | None = None
     flags: int = 0
     origin: Origin | None = None
+    secret: bool = False
 
 
 class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
@@ -322,6 +326,20 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
     validate: Callable[[KvWrite], Any]
     prefix: str = ""
     on_failure: Literal["allow", "refuse"] = "allow"
+
+
+class KeyService(msgspec.Struct, frozen=True, kw_only=True):
+    """Protects the data keys that encrypt secret values. `secrets.key_service` selects it by name.
+
+    `wrap` receives a data key of 32 bytes and returns it encrypted, as bytes. `unwrap` reverses
+    this, on any server and at any later time. The second argument of both is `secrets.key_file`, or
+    "". They may be async, or block, for 5 seconds at most. If one fails, the write or read of the
+    secret is refused. A server keeps data keys in memory until its next reload.
+    """
+
+    name: str
+    wrap: Callable[[bytes, str], Any]
+    unwrap: Callable[[bytes, str], Any]
 
 
 class HttpRoute(msgspec.Struct, frozen=True, kw_only=True):
@@ -706,6 +724,18 @@ def registry_kv_validators() -> Iterable[KvValidator]:
     it is proposed: on the plugin's own event loop if it is async, otherwise in a worker thread. To
     see every write, the plugin must be on every server. If the hook raises, this plugin's
     validators are not available. Since 0.2.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_key_services() -> Iterable[KeyService]:
+    """Return services that protect the keys of secret values.
+
+    Called once at start, on servers with access control. The functions run on the plugin's own
+    event loop if they are async, otherwise in a worker thread. If the hook raises, this plugin's
+    services are not available, and a server that is configured to use one does not start.
+    Since 0.2.
     """
     raise NotImplementedError
 

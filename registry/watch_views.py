@@ -107,7 +107,8 @@ def view(kind: str, answer: Any) -> Any:
 
 
 def _key(entry: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: entry.get(name, "") for name in _KEY_ORDER}
+    shown = {name: entry.get(name, "") for name in _KEY_ORDER}
+    return {**shown, "Secret": True} if entry.get("Secret") else shown
 
 
 def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:

@@ -175,6 +175,8 @@ class ServerRole(AgentRole):
         self.server.count_query = metrics.counter("rpc.query").add
         self.server.network.rpc.count = metrics.count
         metrics.collectors.append(self._set_gauges)
+        self._plugins, self._secrets = plugins, config.secrets
+        self._renew_sealer()
 
     async def run(self) -> None:
         await self.server.run()
@@ -191,6 +193,19 @@ class ServerRole(AgentRole):
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(sinks=plugins.change_sinks(), validators=plugins.kv_validators())
+        self._renew_sealer()
+
+    def configure(self, agent: AgentFacade) -> None:
+        self._secrets = agent.config.secrets
+        self._renew_sealer()
+
+    def _renew_sealer(self) -> None:
+        """Drop all data keys, so that a rotated or removed key takes effect."""
+        if (gate := self.server.gate) is not None:
+            secrets, services = self._secrets, self._plugins.key_services()
+            gate.secrets.configure(
+                services, secrets.key_service, secrets.key_file, secrets.prefixes
+            )
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership, then close client connections so that clients use other servers.

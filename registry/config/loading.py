@@ -107,6 +107,11 @@ def load_flags(
         plugin_settings = plugins.validated_settings(config.plugins.settings) if plugins else {}
     except ConfigError as problem:
         mistakes.add(_located(sources, KeyProblem(problem.field or "plugins", str(problem))))
+    if plugins and (service := config.secrets.key_service) != "file":
+        known = sorted(each.name for each in plugins.key_services())
+        if service not in known:
+            text = f"there is no key service {service!r}; known are {', '.join(known)}"
+            mistakes.add(_located(sources, KeyProblem("secrets.key_service", text)))
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
         key_warnings=tuple(warnings),

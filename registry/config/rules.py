@@ -23,8 +23,9 @@ from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.tls import VERSIONS, server_context
-from registry.config.values import AgentConfig
+from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
+from registry.errors import SecretUnavailable
 from registry.values.catalog import PORT_MAX, metadata_error
 from registry.values.durations import HOUR
 
@@ -56,7 +57,7 @@ def validate_config(config: AgentConfig) -> None:
 
 def validate_host(config: AgentConfig) -> None:
     """Validate what the configuration refers to on this host: the data directory and TLS files."""
-    mistakes = _broken(config, _foreign_data)
+    mistakes = _broken(config, _foreign_data, _secrets_file)
     with mistakes.collect():
         server_context(config)
     mistakes.raise_any()
@@ -118,6 +119,30 @@ def _foreign_data(config: AgentConfig) -> _Errors:
             " program does not read. Choose an empty directory; to take the keys along, run"
             " `consul kv export >FILE` there and `registry kv import @FILE` here",
         )
+
+
+def _secrets(config: AgentConfig) -> _Errors:
+    secrets = config.secrets
+    if secrets == SecretsConfig():
+        return
+    if not config.acl.enabled:
+        yield "secrets", "secrets requires 'acl.enabled = true': only tokens can read secrets"
+    if not config.server:
+        yield "secrets", "secrets requires 'server = true': only servers encrypt values"
+    if secrets.key_service == "file" and not secrets.key_file:
+        yield "secrets.prefixes", "secrets.prefixes requires secrets.key_file or a key_service"
+    if any(prefix.startswith("/") for prefix in secrets.prefixes):
+        yield "secrets.prefixes", "secrets.prefixes must not begin with a '/', as keys do not"
+
+
+def _secrets_file(config: AgentConfig) -> _Errors:
+    if config.secrets.key_service == "file" and config.secrets.key_file:
+        from registry.server.secrets.key_file import read_keys
+
+        try:
+            read_keys(config.secrets.key_file)
+        except SecretUnavailable as problem:
+            yield "secrets.key_file", str(problem)
 
 
 def _bootstrap(config: AgentConfig) -> _Errors:
@@ -317,6 +342,7 @@ _RULES: tuple[_Rule, ...] = (
     _times,
     _choices,
     _encrypt,
+    _secrets,
     _networks,
     _alt_domain,
     _prefix_filter,

@@ -168,6 +168,13 @@ class Ports(Struct, frozen=True):
     server: Annotated[int, flat("ServerPort")] = 8300
 
 
+class SecretsConfig(Struct, frozen=True):
+    key_file: str = ""
+    key_service: str = "file"
+    #: Values under these prefixes of the KV store are secret, also without `?secret`.
+    prefixes: tuple[str, ...] = ()
+
+
 class Telemetry(Struct, frozen=True):
     disable_hostname: bool = False
     dogstatsd_addr: str = ""
@@ -349,6 +356,7 @@ class AgentConfig(Struct, frozen=True):
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()
+    secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()
 
     @property
     def engine_name(self) -> str:

@@ -18,7 +18,7 @@ from registry.http.params import DATACENTER, READ
 from registry.http.targets import parse_options
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvEntry, KvGet
+from registry.state.kv import KvEntry, KvGet, SecretValue
 
 __all__ = [
     "INDEX_HEADERS",
@@ -29,6 +29,7 @@ __all__ = [
     "KvList",
     "ReadOptions",
     "ReadResult",
+    "SecretValue",
     "read_options",
 ]
 

@@ -326,6 +326,9 @@ class Plugins:
     def kv_validators(self) -> list[hooks.KvValidator]:
         return self._collect(hooks.KvValidator)
 
+    def key_services(self) -> list[hooks.KeyService]:
+        return self._collect(hooks.KeyService)
+
     def http_routes(self) -> list[hooks.HttpRoute]:
         return self._collect(hooks.HttpRoute)
 

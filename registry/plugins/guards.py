@@ -36,6 +36,7 @@ from registry.hooks import (
     HttpMiddleware,
     HttpRoute,
     Identity,
+    KeyService,
     KvValidator,
     MetricsSink,
     PanelRequest,
@@ -48,6 +49,7 @@ from registry.hooks import (
 )
 from registry.plugins.fields import answer_error, field_error
 from registry.plugins.record import PluginRecord, timeout_text
+from registry.plugins.secret_guards import guard_key_service, without_error_text
 
 #: Time limit for reading one configuration file.
 READ_LIMIT_S = 10.0
@@ -270,7 +272,8 @@ class _Gate:
 def guard_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
     gate = _Gate(record, hook, VALIDATE_LIMIT_S, WriteRefused)
     failure = "" if validator.on_failure == "allow" else "the write could not be validated"
-    return replace(validator, validate=gate.guarded(validator.validate, failure))
+    validate = without_error_text(validator.validate, lambda write: write.secret)
+    return replace(validator, validate=gate.guarded(validate, failure))
 
 
 def guard_auth(method: AuthMethod, record: PluginRecord, hook: str) -> AuthMethod:
@@ -446,6 +449,7 @@ RULES: dict[type, HookRule] = {
     WatchHandler: HookRule("registry_watch_handlers", guard_handler, "{item.key}"),
     ChangeSink: HookRule("registry_change_sinks", guard_sink),
     KvValidator: HookRule("registry_kv_validators", guard_validator),
+    KeyService: HookRule("registry_key_services", guard_key_service),
     HttpRoute: HookRule("registry_http_routes", guard_route, "{item.method} {item.pattern}"),
     HttpMiddleware: HookRule("registry_http_middleware", guard_middleware),
     AuthMethod: HookRule("registry_auth_methods", guard_auth),

@@ -179,7 +179,7 @@ class PluginRecord:
         `limit_s` None, the caller sets the time limit by cancelling.
         """
         with self._recorded(hook, allowed_errors):
-            submit = self.threads.submit_async if _is_async(function) else self.threads.submit
+            submit = self.threads.submit_async if is_async(function) else self.threads.submit
             waiting = asyncio.wrap_future(submit(function, *arguments))
             try:
                 # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
@@ -264,7 +264,7 @@ class PluginRecord:
         }
 
 
-def _is_async(function: Any) -> bool:
+def is_async(function: Any) -> bool:
     method = getattr(function, "__call__", None)  # noqa: B004 - gets the method itself
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(method)
 

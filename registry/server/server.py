@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from registry.errors import NotLeader, RegistryError, TokenNotFound
+from registry.errors import NotLeader, RegistryError, SecretUnavailable, TokenNotFound
 from registry.hooks import ChangeSink, KvValidator
 from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
@@ -63,10 +63,12 @@ from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.kv import KvSet
 from registry.state.level import has_level
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
+from registry.state.txn import carries_secret
 from registry.tasks import task_group
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
@@ -251,6 +253,7 @@ class Server:
         if (
             self.validators
             and self.gate is None
+            and not carries_secret(command)
             and (refused := await plugin_refusal(self.validators, command))
         ):
             return refused
@@ -267,6 +270,11 @@ class Server:
             return propose_checked(self, self.gate, command, token)
         if self._other_gates.enforcing and self.driver.is_leader:
             self._other_gates.validate_open()
+        # The first test keeps the most frequent write from making a further call.
+        if (type(command) is not KvSet or type(command.value) is not bytes) and carries_secret(
+            command
+        ):
+            raise SecretUnavailable("secret values need access control: set acl.enabled")
         return self.propose(command)
 
     async def propose(self, command: Command, checked: set[str] | None = None) -> Any:

@@ -7,14 +7,25 @@ this is replicated: the log contains only the accepted writes.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
+
+from msgspec.structs import replace
 
 from registry.hooks import Identity, KvValidator, KvWrite, Origin, WriteRefused
 from registry.state import base
 from registry.state.base import Command, Refused
-from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvSet
+from registry.state.kv import (
+    KvCas,
+    KvDelete,
+    KvDeleteCas,
+    KvDeleteTree,
+    KvSet,
+    KvValue,
+    plain_value,
+)
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.txn import KvOperation, Txn, is_write
+from registry.values.quote import quote
 
 #: The error kind that carries the status of a refusal to the HTTP layer.
 _KINDS = {400: "bad-request", 403: "forbidden"}
@@ -32,17 +43,28 @@ _VERBS: dict[type[Command], str] = {
 }
 
 
-async def plugin_refusal(validators: Sequence[KvValidator], command: Command) -> Refused | None:
+async def plugin_refusal(
+    validators: Sequence[KvValidator], command: Command, secret_keys: Container[bytes] = ()
+) -> Refused | None:
     """Return the refusal of a command, or None if all validators accept it."""
-    for write in kv_writes(command):
+    for given in kv_writes(command):
+        is_secret = given.key.encode("utf-8", "surrogateescape") in secret_keys
+        write = replace(given, secret=True) if is_secret else given
         for validator in validators:
             if _concerns(write, validator.prefix):
                 try:
                     await validator.validate(write)  # async, because its guard wraps it
                 except WriteRefused as refusal:
                     kind = _KINDS.get(refusal.status, "bad-request")
-                    return Refused(refusal.text, kind)
+                    return Refused(_refusal_text(validator, write, refusal), kind)
     return None
+
+
+def _refusal_text(validator: KvValidator, write: KvWrite, refusal: WriteRefused) -> str:
+    """The validator's own text, unless it could quote a secret."""
+    if write.secret:
+        return f"the validator {validator.name} refuses the secret for key {quote(write.key)}"
+    return refusal.text
 
 
 def kv_writes(command: Command) -> Iterator[KvWrite]:
@@ -70,10 +92,11 @@ def shown_origin(origin: base.WriteOrigin | None) -> Origin | None:
 
 
 def _write(
-    verb: str, key: bytes, value: bytes | None, flags: int, origin: Origin | None
+    verb: str, key: bytes, value: KvValue | None, flags: int, origin: Origin | None
 ) -> KvWrite:
     name = key.decode("utf-8", "surrogateescape")
-    return KvWrite(verb=verb, key=name, value=value, flags=flags, origin=origin)
+    plain = None if value is None else plain_value(value)
+    return KvWrite(verb=verb, key=name, value=plain, flags=flags, origin=origin)
 
 
 def _concerns(write: KvWrite, prefix: str) -> bool:

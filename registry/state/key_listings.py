@@ -41,6 +41,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     """All entries whose key starts with `prefix`, with their keys, in key order."""
 
     prefix: bytes = b""
+    reveals: bool = False  # decrypt the secrets that the token may read
 
     authorize = any_token
     visible = unfiltered

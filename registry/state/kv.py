@@ -34,13 +34,14 @@ from registry.state.access import (
     servers_only,
     unfiltered,
 )
-from registry.state.base import Command, Query, Transaction, max_index
+from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.level import has_level
 from registry.state.tables import any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Unsigned
+from registry.values.quote import quote
 
 #: How long a deletion counts for the index of a listing.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
@@ -76,7 +77,33 @@ LOCKS_TOPIC: Final = table_topic("kv-locks")
 #: Touched when a session ends and leaves keys for `KvRelease`.
 RELEASES_TOPIC: Final = table_topic("kv-releases")
 
+#: Touched when a secret is written. Its index shows whether the state has ever had a secret.
+SECRETS_INDEX: Final = "kv-secrets"
+SECRETS_TOPIC: Final = table_topic(SECRETS_INDEX)
+
 _TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE = b"t", b"p", b"d"
+
+
+class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A secret in the place of a value (`registry.server.secrets`). A secret is never empty.
+
+    The log and the store have only `sealed`. A write on its way to the leader, and the answer for a
+    token that may read the secret, have only `plain`. In other answers both are empty.
+    """
+
+    plain: bytes = b""
+    sealed: bytes = b""
+
+    def __repr__(self) -> str:
+        return "SecretValue(…)"
+
+
+KvValue = bytes | SecretValue
+
+
+def plain_value(value: KvValue) -> bytes:
+    """The bytes of a value; empty for a hidden secret."""
+    return value.plain if isinstance(value, SecretValue) else value
 
 
 class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -87,7 +114,7 @@ class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     flags: int
     lock_index: int  # how often the lock was acquired
     session: str  # the session that holds the lock, or ""
-    value: bytes
+    value: KvValue
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True):
@@ -180,13 +207,15 @@ def prefix_index(reader: Reader, prefix: bytes, highest_entry: int) -> int:
 # the topics.
 
 
-def set_key(tx: Transaction, key: bytes, value: bytes, flags: int) -> KvEntry:
+def set_key(tx: Transaction, key: bytes, value: KvValue, flags: int) -> KvEntry | Refused:
     """Write unconditionally. The lock keeps its holder, but its lock index becomes 0 (observed)."""
     existing = entry_to_change(tx, key)
     return put_entry(tx, key, existing, value, flags, 0, existing.session if existing else "")
 
 
-def cas_key(tx: Transaction, key: bytes, value: bytes, flags: int, index: int) -> KvEntry | None:
+def cas_key(
+    tx: Transaction, key: bytes, value: KvValue, flags: int, index: int
+) -> KvEntry | Refused | None:
     """Write if the entry's modify index is `index`; 0 requires that the key does not exist. Returns
     None if it was not written."""
     existing = entry_to_change(tx, key)
@@ -199,12 +228,15 @@ def put_entry(
     tx: Transaction,
     key: bytes,
     existing: KvEntry | None,
-    value: bytes,
+    value: KvValue,
     flags: int,
     lock_index: int,
     session: str,
-) -> KvEntry:
+) -> KvEntry | Refused:
     """Replace the current entry `existing` and return the new one. Equal values change nothing."""
+    if existing and isinstance(existing.value, SecretValue) and isinstance(value, bytes):
+        remedy = "write it as a secret, or delete it first"
+        return Refused(f"key {quote(key)} holds a secret: {remedy}", "conflict")
     if (
         existing is not None
         and existing.value == value
@@ -218,6 +250,8 @@ def put_entry(
     tx.put(ENTRIES + key, _encode(entry))
     _move_lock(tx, key, existing.session if existing is not None else "", session)
     tx.mark_changed(_INDEX, kv_topic(key))
+    if isinstance(value, SecretValue):
+        tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
     return entry
 
 
@@ -425,14 +459,14 @@ class KvSet(Command, tag="kv-set", frozen=True, kw_only=True):
     """Write a value. Returns True."""
 
     key: bytes
-    value: bytes = b""
+    value: KvValue = b""
     flags: Unsigned = 0
 
     authorize = needs("key", "write", "key")
 
-    def apply(self, tx: Transaction) -> bool:
-        set_key(tx, self.key, self.value, self.flags)
-        return True
+    def apply(self, tx: Transaction) -> bool | Refused:
+        entry = set_key(tx, self.key, self.value, self.flags)
+        return entry if isinstance(entry, Refused) else True
 
 
 class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):
@@ -442,14 +476,15 @@ class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):
     """
 
     key: bytes
-    value: bytes = b""
+    value: KvValue = b""
     flags: Unsigned = 0
     index: Unsigned
 
     authorize = needs("key", "write", "key")
 
-    def apply(self, tx: Transaction) -> bool:
-        return cas_key(tx, self.key, self.value, self.flags, self.index) is not None
+    def apply(self, tx: Transaction) -> bool | Refused:
+        entry = cas_key(tx, self.key, self.value, self.flags, self.index)
+        return entry if isinstance(entry, Refused) else entry is not None
 
 
 class KvDelete(Command, tag="kv-delete", frozen=True, kw_only=True):
@@ -558,6 +593,7 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
     """One entry or None. The index is its modify index, or the table's for a missing key."""
 
     key: bytes
+    reveals: bool = False  # decrypt a secret if the token may read it
 
     authorize = needs("key", "read", "key")
     visible = unfiltered

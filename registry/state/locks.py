@@ -22,7 +22,7 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Command, MemoryQuery, Query, Refused, Transaction
-from registry.state.kv import KvEntry
+from registry.state.kv import KvEntry, KvValue, SecretValue
 from registry.state.sessions import find_session
 from registry.state.topics import Topic, kv_topic
 from registry.storage.store import Reader
@@ -38,7 +38,7 @@ KEYS_NAMED_MAX: Final = 100
 
 
 def lock_key(
-    tx: Transaction, key: bytes, value: bytes, flags: int, session_id: str
+    tx: Transaction, key: bytes, value: KvValue, flags: int, session_id: str
 ) -> KvEntry | Refused | None:
     """Write the value and make the session the holder.
 
@@ -54,11 +54,12 @@ def lock_key(
         lock_index += 1
     elif holder != session_id:
         return None
+    value = _kept(existing, value)
     return kv.put_entry(tx, key, existing, value, flags, lock_index, session_id)
 
 
 def unlock_key(
-    tx: Transaction, key: bytes, value: bytes, flags: int, session_id: str
+    tx: Transaction, key: bytes, value: KvValue, flags: int, session_id: str
 ) -> KvEntry | Refused | None:
     """Write the value and release the lock. Returns None if the session does not hold the lock."""
     if not session_id:
@@ -66,7 +67,15 @@ def unlock_key(
     existing = kv.entry_to_change(tx, key)
     if existing is None or existing.session != session_id:
         return None
+    value = _kept(existing, value)
     return kv.put_entry(tx, key, existing, value, flags, existing.lock_index, session="")
+
+
+def _kept(existing: KvEntry | None, value: KvValue) -> KvValue:
+    """The value to write. Locking or unlocking without a value keeps a secret."""
+    if not value and existing and isinstance(existing.value, SecretValue):
+        return existing.value
+    return value
 
 
 class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
@@ -76,7 +85,7 @@ class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
     """
 
     key: bytes
-    value: bytes = b""
+    value: KvValue = b""
     flags: Unsigned = 0
     session: str
 
@@ -94,7 +103,7 @@ class KvUnlock(Command, tag="kv-unlock", frozen=True, kw_only=True):
     """Release a lock. Returns whether the session held it."""
 
     key: bytes
-    value: bytes = b""
+    value: KvValue = b""
     flags: Unsigned = 0
     session: str
 

@@ -25,7 +25,7 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Query
-from registry.state.kv import ENTRIES, decode_entry, get_entry, table_index
+from registry.state.kv import ENTRIES, KvValue, SecretValue, decode_entry, get_entry, table_index
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, kv_tree_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.bounds import Unsigned
@@ -212,8 +212,10 @@ def _read(part: SearchPart, reader: Reader) -> tuple[Text, SearchPart | None]:
     return Text(keys, values), rest
 
 
-def _text_of(value: bytes) -> str:
-    """The value as text, or "" if it is not text."""
+def _text_of(value: KvValue) -> str:
+    """The value as text, or "" if it is secret or not text."""
+    if isinstance(value, SecretValue):
+        return ""
     try:
         text = value.decode()
     except UnicodeDecodeError:

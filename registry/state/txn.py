@@ -32,7 +32,7 @@ from registry.state.catalog.records import (
     get_node_by_id,
     get_service,
 )
-from registry.state.kv import KvEntry
+from registry.state.kv import KvEntry, KvValue, SecretValue
 from registry.state.level import has_level
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
@@ -72,7 +72,7 @@ class KvOperation(msgspec.Struct, frozen=True, kw_only=True, tag="kv", omit_defa
 
     verb: str
     key: bytes
-    value: bytes = b""
+    value: KvValue = b""
     flags: Unsigned = 0
     index: Unsigned = 0
     session: str = ""
@@ -214,6 +214,24 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
         return outcome
 
 
+ValueWrite = kv.KvSet | kv.KvCas | locks.KvLock | locks.KvUnlock | KvOperation
+
+
+def value_writes(given: Command | TxnOperation) -> Sequence[ValueWrite]:
+    """The command itself, or those of its operations, that carry a value for a key."""
+    if isinstance(given, ValueWrite):
+        return (given,)
+    if isinstance(given, Txn):
+        return [each for each in given.operations if isinstance(each, KvOperation)]
+    return ()
+
+
+def carries_secret(command: Command) -> bool:
+    if type(command) is kv.KvSet:  # the most frequent command
+        return isinstance(command.value, SecretValue)
+    return any(isinstance(write.value, SecretValue) for write in value_writes(command))
+
+
 class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
     """Operations that only read: `TxnOutcome`.
 
@@ -221,6 +239,7 @@ class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
     """
 
     operations: tuple[TxnOperation, ...]
+    reveals: bool = False  # decrypt the secrets that the token may read
 
     authorize = _authorize_each
     visible = _visible_results
@@ -339,7 +358,8 @@ def _failed(action: str, op: KvOperation, reason: str) -> Refused:
 def _without_value(key: bytes, entry: KvEntry | Refused) -> _Outcome:
     if isinstance(entry, Refused):
         return entry
-    return [KvResult(key, msgspec.structs.replace(entry, value=b""))]
+    value = SecretValue() if isinstance(entry.value, SecretValue) else b""
+    return [KvResult(key, msgspec.structs.replace(entry, value=value))]
 
 
 def _read_key(tx: Transaction, op: KvOperation) -> _Outcome:

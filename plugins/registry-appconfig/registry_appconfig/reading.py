@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from registry.http.queries import KvGet, KvList, ReadOptions, ReadResult
+from registry.http.queries import KvEntry, KvGet, KvList, ReadOptions, ReadResult, SecretValue
 
 from .layers import ConfigProblem, Value, as_text, merge
 from .references import KV, referenced_keys
@@ -52,7 +52,10 @@ async def take_snapshot(
 ) -> Snapshot:
     """Read the layers with these prefixes, lowest first, and all keys that they refer to."""
     now = replace(options, min_index=0, wait_ms=0)
-    layers = [KvList(prefix=prefix.encode("utf-8", "surrogateescape")) for prefix in prefixes]
+    layers = [
+        KvList(prefix=prefix.encode("utf-8", "surrogateescape"), reveals=True)
+        for prefix in prefixes
+    ]
     queries: list[Query] = [*layers]
     results = await _read(agent, queries, now)
     for _ in range(READINGS_MAX):
@@ -103,13 +106,17 @@ class _Interpretation:
             self._problem = problem
 
     def _interpret(self, prefixes: Sequence[str], settings: Settings) -> None:
-        found = [[(key, entry.value) for key, entry in result.value] for result in self._layers()]
+        found = [
+            [(key, _value(key, entry)) for key, entry in result.value] for result in self._layers()
+        ]
         self._values = merge(zip(prefixes, found, strict=True), settings.separator)
         for query, result in zip(self._queries, self._results, strict=True):
             if isinstance(query, KvGet):
                 key, entry = query.key.decode(), result.value
                 self._stored[key] = (
-                    None if entry is None else as_text(entry.value, f"the value of {key}")
+                    None
+                    if entry is None
+                    else as_text(_value(query.key, entry), f"the value of {key}")
                 )
         texts = [value.text for value in self._values.values()]
         texts += filter(None, self._stored.values())
@@ -121,7 +128,7 @@ class _Interpretation:
                 )
         if len(self._stored) + len(paths) > STORED_MAX:
             raise ConfigProblem(f"more than {STORED_MAX} keys are referred to by ${{{KV}…}}")
-        self.unread = [KvGet(key=path.encode()) for path in sorted(paths) if path]
+        self.unread = [KvGet(key=path.encode(), reveals=True) for path in sorted(paths) if path]
 
     def _layers(self) -> list[ReadResult]:
         pairs = zip(self._queries, self._results, strict=True)
@@ -136,6 +143,17 @@ class _Interpretation:
             last_contact_ms=max(each.last_contact_ms for each in results),
         )
         return Snapshot(self._values, self._stored, self._problem, tuple(self._queries), meta)
+
+
+def _value(key: bytes, entry: KvEntry) -> bytes:
+    """Return the value of an entry. Raises `ConfigProblem` for a hidden secret."""
+    if not isinstance(entry.value, SecretValue):
+        return entry.value
+    if not entry.value.plain:
+        name = key.decode("utf-8", "replace")
+        raise ConfigProblem(f"the value of {name} is secret, and the token lacks read-secret")
+    # A secret has no references: an error about one would quote a part of the secret.
+    return entry.value.plain.replace(b"${", b"$${")
 
 
 async def _read(agent: Agent, queries: Sequence[Query], options: ReadOptions) -> list[ReadResult]:

@@ -93,6 +93,8 @@ def _line(version: dict[str, Any]) -> str:
     head = f"{version['Index']:>8}  {time:24}  {who:15}"
     if version["Deleted"]:
         value = painted("deleted", RED)
+    elif version.get("Secret"):
+        value = painted("secret", FAINT)
     else:
         value = _short(base64.b64decode(version["Value"]))
     reason = "  " + painted(version["Reason"], FAINT) if version["Reason"] else ""
@@ -147,6 +149,9 @@ def difference_lines(difference: dict[str, Any], from_index: int, to_index: int)
     key = difference["Key"]
     old_name = "/dev/null" if before is None else f"{key} @{from_index}"
     new_name = "/dev/null" if after is None else f"{key} @{to_index}"
+    if any("Secret" in (difference[side] or {}) for side in ("Before", "After")):
+        yield f"Secret values {old_name} and {new_name} are different versions"
+        return
     try:
         old, new = ((side or b"").decode().splitlines() for side in (before, after))
     except UnicodeDecodeError:
@@ -168,7 +173,7 @@ def difference_lines(difference: dict[str, Any], from_index: int, to_index: int)
 
 
 def _side(version: dict[str, Any] | None) -> bytes | None:
-    return base64.b64decode(version["Value"]) if version is not None else None
+    return base64.b64decode(version["Value"] or "") if version is not None else None
 
 
 # registry history rollback KEY INDEX

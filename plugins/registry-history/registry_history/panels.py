@@ -84,6 +84,8 @@ def _row(version: Version, *, with_key: bool) -> str:
     key = f"<td><code>{_shown(version.key)}</code></td>" if with_key else ""
     if version.value is None:
         value = "<em>deleted</em>"
+    elif version.secret:
+        value = "<em>secret</em>"
     else:
         value = f"<code>{_shown(version.value)}</code>" if version.value else "<em>empty</em>"
     reason = f'<br><span class="faint">{_shown(version.reason.encode())}</span>'

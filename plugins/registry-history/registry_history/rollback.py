@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from .store import Version
+from .store import NotKept, Version
 
 #: Maximum number of operations in a transaction of the registry.
 OPERATIONS_MAX = 64
@@ -24,6 +24,7 @@ class Present(msgspec.Struct, frozen=True):
     value: bytes
     flags: int
     modify_index: int
+    secret: bool = False
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -60,17 +61,27 @@ def read_present(entries: Iterable[Mapping[str, Any]]) -> dict[str, Present]:
     """Return the entries of a `/v1/kv/` response by key."""
     return {
         entry["Key"]: Present(
-            base64.b64decode(entry["Value"] or ""), entry["Flags"], entry["ModifyIndex"]
+            base64.b64decode(entry["Value"] or ""),
+            entry["Flags"],
+            entry["ModifyIndex"],
+            "Secret" in entry,
         )
         for entry in entries
     }
 
 
 def plan(present: Mapping[str, Present], wanted: Mapping[str, Version]) -> list[Step]:
-    """Return the steps that change `present` into `wanted`, sorted by key."""
+    """Return the steps that change `present` into `wanted`, sorted by key.
+
+    Raises `NotKept` if a secret would change: the history could not bring its value back.
+    """
     steps = []
     for key in sorted({*present, *wanted}, key=str.encode):
         now, then = present.get(key), wanted.get(key)
+        if (now and now.secret) or (then and then.secret):
+            if now and then and now.modify_index == then.modify_index:
+                continue
+            raise NotKept(f"the secret {key} has changed, and the history keeps no secret values")
         if (
             now is not None
             and then is not None

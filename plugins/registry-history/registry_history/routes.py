@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from datetime import UTC, datetime
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 from urllib.parse import quote
 
 from httpx import AsyncClient, HTTPError, Response
@@ -43,6 +43,7 @@ class VersionView(TypedDict):
     Time: str | None
     Deleted: bool
     Value: str | None
+    Secret: NotRequired[bool]
     Flags: int
     Session: str
     AccessorID: str
@@ -160,6 +161,8 @@ def _show_one(request: ApiRequest, store: HistoryStore, key: bytes) -> ApiRespon
         raise HttpError(404, f"there was no such key at index {index}")
     if "raw" not in request.query:
         return json_response(_version_view(version))
+    if version.secret:
+        raise HttpError(400, "the history keeps no secret values")
     headers = [("X-Registry-Version", str(version.index)), *_RAW_HEADERS]
     return ApiResponse(200, version.value or b"", BYTES_MEDIA, headers)
 
@@ -170,8 +173,8 @@ def _page_view(name: str, page: Page) -> HistoryView:
 
 
 def _version_view(version: Version) -> VersionView:
-    value = version.value
-    return {
+    value = None if version.secret else version.value
+    view: VersionView = {
         "Key": version.key.decode("utf-8", "replace"),
         "Index": version.index,
         "Time": time_text(version.time_ms) if version.time_ms is not None else None,
@@ -184,6 +187,9 @@ def _version_view(version: Version) -> VersionView:
         "Client": version.client,
         "Reason": version.reason,
     }
+    if version.secret:
+        view["Secret"] = True
+    return view
 
 
 def _text(name: str) -> str:
@@ -269,7 +275,10 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
             name not in wanted or wanted[name].modify_index != to_index
         ):
             raise HttpError(503, "the history is a little behind; try again")
-    steps = plan(present, wanted)
+    try:
+        steps = plan(present, wanted)
+    except NotKept as problem:
+        raise HttpError(400, str(problem)) from None
     bytes_max = int(context.config["limits"]["txn_max_req_len"])
     parts = transactions(steps, bytes_max)
     if len(parts) > 1 and "chunked" not in request.query:

@@ -59,7 +59,7 @@ INSERT INTO place VALUES (0, -1, 0, NULL, NULL, 0);
 
 _COLUMNS = (
     "key, idx, modify_idx, time_ms, witnessed, flags, session, "
-    "accessor, identity, client, reason, value"
+    "accessor, identity, client, reason, secret, value"
 )
 
 
@@ -93,6 +93,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     identity: str = ""
     client: str = ""
     reason: str = ""
+    secret: bool = False  # the value is not kept, and `value` is empty
 
     @property
     def is_deletion(self) -> bool:
@@ -160,6 +161,8 @@ class HistoryStore:
         columns = {name for _, name, *_ in self._db.execute("PRAGMA table_info(versions)")}
         for name in sorted({"identity", "accessor"} - columns):  # earlier versions lack them
             self._db.execute(f"ALTER TABLE versions ADD COLUMN {name} TEXT NOT NULL DEFAULT ''")
+        if "secret" not in columns:
+            self._db.execute("ALTER TABLE versions ADD COLUMN secret INTEGER NOT NULL DEFAULT 0")
         # Files of earlier versions lack this index.
         self._db.execute("CREATE INDEX IF NOT EXISTS versions_by_index ON versions (idx)")
         self._db.execute("CREATE TEMP TABLE reset_keys (key BLOB PRIMARY KEY) WITHOUT ROWID")
@@ -241,7 +244,8 @@ class HistoryStore:
             index=index,
             modify_index=value["ModifyIndex"] if value is not None else index,
             time_ms=None if self._is_resetting else change.time_ms,
-            value=value["Value"] if value is not None else None,
+            value=(value["Value"] or b"") if value is not None else None,
+            secret=value is not None and "Secret" in value,
             flags=value["Flags"] if value is not None else 0,
             session=value["Session"] if value is not None else "",
             accessor=origin.accessor if origin is not None else "",
@@ -255,7 +259,7 @@ class HistoryStore:
         latest = self._latest(key)
         modified: int = change.value["ModifyIndex"]
         known = (latest.modify_index, latest.value) if latest is not None else None
-        if known == (modified, change.value["Value"]):
+        if known == (modified, change.value["Value"] or b""):
             return
         # If this write may have been missed, use its own index. If it should have been observed, it
         # was undone and has returned, for example by restoring a snapshot: use the current index.
@@ -282,7 +286,12 @@ class HistoryStore:
         self._is_resetting = False
 
     def _insert(self, version: Version, now_ms: int) -> None:
-        """Insert the newest version of a key."""
+        """Insert the newest version of a key. A secret also hides the earlier values."""
+        if version.secret:
+            self._db.execute(
+                "UPDATE versions SET secret = 1, value = x'' WHERE key = ? AND length(value) > 0",
+                (version.key,),
+            )
         self._db.execute(
             "UPDATE versions SET until_idx = ?, until_ms = ?"
             " WHERE rowid = (SELECT rowid FROM versions WHERE key = ? ORDER BY idx DESC LIMIT 1)",
@@ -292,7 +301,7 @@ class HistoryStore:
         ends = (version.index, now_ms) if version.is_deletion else (None, None)
         self._db.execute(
             f"INSERT OR REPLACE INTO versions ({_COLUMNS}, until_idx, until_ms)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             (
                 version.key,
                 version.index,
@@ -305,6 +314,7 @@ class HistoryStore:
                 version.identity,
                 version.client,
                 version.reason,
+                version.secret,
                 version.value,
                 *ends,
             ),
@@ -498,20 +508,21 @@ class HistoryStore:
 
 
 def _version(row: tuple[Any, ...]) -> Version:
-    key, index, modify_index, time_ms, witnessed, flags, session, *who, reason, value = row
-    accessor, identity, client = who
+    key, index, modify_index, time_ms, witnessed, flags, session, *origin, secret, value = row
+    accessor, identity, client, reason = origin
     return Version(
         key=key,
         index=index,
         modify_index=modify_index,
         time_ms=time_ms if witnessed else None,
-        value=value,
+        value=b"" if secret else value,
         flags=flags & _U64,
         session=session,
         accessor=accessor,
         identity=identity,
         client=client,
         reason=reason,
+        secret=bool(secret),
     )
 
 
@@ -537,6 +548,8 @@ def _range(prefix: bytes) -> tuple[bytes, bytes]:
 def _same(before: Version | None, after: Version | None) -> bool:
     if before is None or after is None:
         return before is after
+    if before.secret or after.secret:
+        return before.modify_index == after.modify_index
     return (before.value, before.flags) == (after.value, after.flags)
 
 

@@ -75,6 +75,10 @@ def get(call: Invocation) -> None:
     if not entries and not call["recurse"]:
         raise CommandError(f"Error! No key exists at: {key}")
     for number, entry in enumerate(entries):
+        if _is_hidden(entry):
+            if not call["recurse"] and not call["detailed"]:
+                raise _hidden_error(key)
+            warn(f"Warning! The secret value is hidden: {entry['Key']}")
         encoded = entry["Value"] or ""
         value = encoded.encode() if call["base64"] else base64.b64decode(encoded)
         if call["detailed"]:
@@ -85,9 +89,19 @@ def get(call: Invocation) -> None:
             say_bytes(entry["Key"].encode() + b":" + value if call["recurse"] else value)
 
 
+def _is_hidden(entry: dict[str, Any]) -> bool:
+    return bool(entry.get("Secret")) and entry["Value"] is None
+
+
+def _hidden_error(key: str) -> CommandError:
+    return CommandError(f"Error! The value is secret, and the token lacks read-secret: {key}")
+
+
 def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex"):
         print(f"{name:<16} {entry[name]}")
+    if entry.get("Secret"):
+        print(f"{'Secret':<16} true")
     print(f"{'Session':<16} {entry.get('Session') or '-'}")
     say_bytes(f"{'Value':<16} ".encode() + value)
 
@@ -98,6 +112,7 @@ def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     switch("base64", "DATA is in base64; store the decoded value."),
     Flag("flags", "Number to store with the key, 0 to 2^64-1.", unsigned, 0),
     switch("release", "Release the lock that -session holds."),
+    switch("secret", "Store the value encrypted; reading it needs read-secret."),
     Flag("session", "Session that locks or unlocks.", default=""),
     *_CAS_FLAGS,
 )
@@ -123,7 +138,7 @@ def put(call: Invocation) -> None:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     if call["cas"] and not call["modify-index"]:
         raise CommandError("Must specify -modify-index with -cas!")
-    parameters = {"flags": call["flags"] or None}
+    parameters = {"flags": call["flags"] or None, "secret": call["secret"]}
     done, refused = "Data written to", f"Error! Did not write to {key}"
     failure = "Error! Failed writing data"
     if call["cas"]:
@@ -194,14 +209,26 @@ def delete(call: Invocation) -> None:
         print(f"Success! Deleted key: {key}")
 
 
-@command("kv export [options] [KEY_OR_PREFIX]")
+@command(
+    "kv export [options] [KEY_OR_PREFIX]",
+    switch("secrets", "Include secret values, not encrypted."),
+)
 def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads."""
     from registry.watch_views import encode  # imported here, because `kv get` does not need it
 
     entries = _query(call, _only_key(call, needed=False), {"recurse": True})
-    exported = [
-        {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""}
-        for entry in entries
-    ]
+    exported = [_exported(entry, with_secrets=call["secrets"]) for entry in entries]
     print(encode(exported, indent="\t"))
+
+
+def _exported(entry: dict[str, Any], *, with_secrets: bool) -> dict[str, Any]:
+    exported = {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""}
+    if not entry.get("Secret"):
+        return exported
+    if not with_secrets:
+        warn(f"Warning! The secret value is left out (see -secrets): {entry['Key']}")
+        exported["value"] = None
+    elif _is_hidden(entry):
+        raise _hidden_error(entry["Key"])
+    return {**exported, "secret": True}

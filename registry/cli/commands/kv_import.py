@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from registry.cli.command import CommandError, Invocation, command, read_data
 from registry.cli.commands.kv import decode_base64, write
+from registry.cli.output import warn
 from registry.client import ApiError
 from registry.errors import RegistryError
 
@@ -35,6 +36,7 @@ class _Entry(NamedTuple):
     key: str
     flags: int
     value: bytes
+    secret: bool
 
 
 @command("kv import [options] DATA")
@@ -49,6 +51,10 @@ def import_(call: Invocation) -> None:
     if not call.arguments[0]:
         raise CommandError("Error! Empty DATA argument")
     entries = [_validated(raw) for raw in _parse(read_data(call.arguments[0]))]
+    for entry in entries:
+        if entry.secret and not entry.value:
+            warn(f"Warning! Skipped a secret that was exported without its value: {entry.key}")
+    entries = [entry for entry in entries if entry.value or not entry.secret]
     progress = _Progress(len(entries))
     for batch, operations in _batches(entries):
         if len(batch) == 1 or not _write_together(call, operations):
@@ -67,7 +73,7 @@ def _validated(raw: dict[str, Any]) -> _Entry:
         raise CommandError(f"{_failure(key)}: Missing key name")
     if key.startswith("/"):
         raise CommandError(f"{_failure(key)}: Invalid key. Key must not begin with a '/': {key}")
-    return _Entry(key, raw["flags"], data)
+    return _Entry(key, raw["flags"], data, raw["secret"])
 
 
 def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[bytes]]]:
@@ -90,6 +96,8 @@ def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[byt
 def _operation(entry: _Entry) -> bytes:
     value = base64.b64encode(entry.value).decode()
     fields = {"Verb": "set", "Key": entry.key, "Flags": entry.flags, "Value": value}
+    if entry.secret:
+        fields["Secret"] = True
     return json.dumps({"KV": fields}).encode()
 
 
@@ -107,7 +115,8 @@ def _write_together(call: Invocation, operations: list[bytes]) -> bool:
 def _write_singly(call: Invocation, batch: Sequence[_Entry], progress: _Progress) -> None:
     """Write the keys one by one, so that an error names its key."""
     for entry in batch:
-        write(call, entry.key, entry.value, {"flags": entry.flags or None}, _failure(entry.key))
+        parameters = {"flags": entry.flags or None, "secret": entry.secret}
+        write(call, entry.key, entry.value, parameters, _failure(entry.key))
         progress.wrote([entry.key])
 
 
@@ -153,14 +162,14 @@ def _import_entry(raw: Any) -> dict[str, Any]:
     """Read an entry: field names in any letter case, and defaults for missing or null fields."""
     if not isinstance(raw, dict):
         raise _type_error("", "impexp.Entry", raw)
-    entry: dict[str, Any] = {"key": "", "flags": 0, "value": ""}
+    entry: dict[str, Any] = {"key": "", "flags": 0, "value": "", "secret": False}
     for given, value in raw.items():
         name = given.lower()
         if name not in entry or value is None:
             continue
         is_number = type(value) is int and 0 <= value < 1 << 64
-        if not (is_number if name == "flags" else isinstance(value, str)):
-            kind = "uint64" if name == "flags" else "string"
+        if not (is_number if name == "flags" else type(value) is type(entry[name])):
+            kind = "uint64" if name == "flags" else _JSON_TYPES[type(entry[name])]
             raise _type_error(f"Go struct field Entry.{name} of type ", kind, value)
         entry[name] = value
     return entry

@@ -44,7 +44,17 @@ from registry.http.params import CAS, READ, REASON, WRITTEN, uint_parameter
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, Query
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvEntry, KvGet, KvSet
+from registry.state.kv import (
+    KvCas,
+    KvDelete,
+    KvDeleteCas,
+    KvDeleteTree,
+    KvEntry,
+    KvGet,
+    KvSet,
+    KvValue,
+    SecretValue,
+)
 from registry.state.locks import KvLock, KvUnlock
 
 routes = Routes()
@@ -55,6 +65,7 @@ class KvEntryObject(TypedDict):
     Key: str
     Flags: int
     Value: str | None
+    Secret: NotRequired[bool]
     Session: NotRequired[str]
     CreateIndex: int
     ModifyIndex: int
@@ -70,6 +81,20 @@ _SEPARATOR = Parameter(
 _MISSPELLED = Parameter("seperator", "The old spelling of `separator`.")
 _LISTING = (*READ, _RECURSE, _KEYS, _SEPARATOR, _MISSPELLED, Refusal(404))
 _RAW = QueryFlag("raw", "Return only the bytes of the value.")
+_HIDDEN = Refusal(403, 'Permission denied: key "…" holds a secret, which needs read-secret')
+SECRET_REFUSALS = (
+    Refusal(500, "secret values need access control: set acl.enabled"),
+    Refusal(400, 'the secret for key "…" is empty'),
+    Refusal(403, 'Permission denied: key "…" holds a secret that this token cannot read: …'),
+    Refusal(409, 'key "…" holds a secret: …'),
+    Refusal(500, 'cannot encrypt "…": …'),
+)
+UNDECRYPTABLE = Refusal(500, 'cannot decrypt "…": …')
+_SECRET = QueryFlag(
+    "secret",
+    "Store the value encrypted, and show it only with the right `read-secret`.",
+    refusals=SECRET_REFUSALS,
+)
 _CONFLICT = Refusal(400, "Conflicting flags: …")
 _BAD_SESSION = rejections(
     "missing session",
@@ -100,13 +125,16 @@ _ENTRY = b'{"LockIndex":%d,"Key":%b,"Flags":%d%b%b,"CreateIndex":%d,"ModifyIndex
 
 
 def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
-    """Return one entry as JSON: `Session` only if locked, and null for an empty value."""
-    value = b""
+    """Return one entry as JSON: `Session` only if locked, and null for an empty value.
+
+    A secret has `Secret`, and null as its value if it is hidden.
+    """
+    plain, value = entry.value, b""
+    if isinstance(plain, SecretValue):
+        plain, value = plain.plain, b',"Secret":true'
     if with_value:
-        value = b"null"
-        if entry.value:
-            value = b'"%b"' % b2a_base64(entry.value, newline=False)
-        value = b',"Value":' + value
+        shown = b'"%b"' % b2a_base64(plain, newline=False) if plain else b"null"
+        value = b',"Value":' + shown + value
     session = b',"Session":' + encode_json(entry.session) if entry.session else b""
     return _ENTRY % (
         entry.lock_index,
@@ -129,7 +157,7 @@ def key_json(key: bytes) -> bytes:
         return encode_json("".join(shown))
 
 
-@routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, _ENTRIES, _NAMES, _PLAIN)
+@routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, _HIDDEN, UNDECRYPTABLE, _ENTRIES, _NAMES, _PLAIN)
 @routes.get(
     "/v1/kv/",
     *_LISTING,
@@ -145,17 +173,22 @@ async def get(request: ApiRequest) -> ApiResponse:
         separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
         names = KvKeys(prefix=key, separator=separator)
         return await _list(request, names, key_json, found=not key)
+    reveals = request.agent.config.acl.enabled
     if _RECURSE.of(request):
-        return await _list(request, KvList(prefix=key), lambda pair: entry_json(*pair))
+        entries = KvList(prefix=key, reveals=reveals)
+        return await _list(request, entries, lambda pair: entry_json(*pair))
     if not key:
         raise _NO_KEY.error()
-    meta = await request.agent.read(KvGet(key=key), request.options)
+    meta = await request.agent.read(KvGet(key=key, reveals=reveals), request.options)
     entry: KvEntry | None = meta.value
     if entry is None:
         return empty_response(404, meta)
     if _RAW.of(request):
-        content_type = TEXT_TYPE if entry.value else ""  # an empty value has no content type
-        return ApiResponse(200, entry.value, content_type, index_headers(meta) + _RAW_HEADERS)
+        value = entry.value
+        if isinstance(value, SecretValue) and not (value := value.plain):
+            raise _HIDDEN.error(key)
+        content_type = TEXT_TYPE if value else ""  # an empty value has no content type
+        return ApiResponse(200, value, content_type, index_headers(meta) + _RAW_HEADERS)
     body = b"[%b]" % entry_json(key, entry)
     return ApiResponse(200, body, JSON_TYPE, index_headers(meta), is_json=True)
 
@@ -171,7 +204,7 @@ async def _list(
     return await list_response(meta, show)
 
 
-@routes.put("/v1/kv/", _KEY, *_WRITE, _FLAGS, _ACQUIRE, _RELEASE, _VALUE, WRITTEN)
+@routes.put("/v1/kv/", _KEY, *_WRITE, _FLAGS, _ACQUIRE, _RELEASE, _SECRET, _VALUE, WRITTEN)
 async def put(request: ApiRequest) -> ApiResponse:
     """Write a key: always, if unchanged (`cas`), or with a lock."""
     if not (key := _KEY.bytes_of(request)):
@@ -179,7 +212,8 @@ async def put(request: ApiRequest) -> ApiResponse:
     chosen = _choice(request, CAS, _ACQUIRE, _RELEASE)
     flags, cas = _FLAGS.of(request) or 0, CAS.of(request)
     limit = request.agent.config.limits.kv_max_value_size
-    value = await body_within(request, limit, _VALUE_LIMIT_HELP)
+    body = await body_within(request, limit, _VALUE_LIMIT_HELP)
+    value: KvValue = SecretValue(plain=body) if _SECRET.of(request) else body
     if chosen is None:
         command: Command = KvSet(key=key, value=value, flags=flags)
     elif cas is not None:

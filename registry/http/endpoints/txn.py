@@ -11,14 +11,24 @@ from registry.background import Pace, in_background
 from registry.errors import OperationsDenied
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
 from registry.http.bodies import decode_json, json_body
-from registry.http.endpoints.kv import OVER_LIMIT, KvEntryObject, body_within, entry_json
+from registry.http.endpoints.kv import (
+    OVER_LIMIT,
+    SECRET_REFUSALS,
+    UNDECRYPTABLE,
+    KvEntryObject,
+    body_within,
+    entry_json,
+)
 from registry.http.operations import Answer, Refusal
 from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, REASON
 from registry.http.shapes.body_readers import (
     BodyError,
     Fields,
     JsonReader,
+    encoded_bytes,
     fields,
+    fields_of,
+    flag,
     object_schema,
     read_fields,
     record,
@@ -37,6 +47,7 @@ from registry.http.shapes.catalog_views import (
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import parse_options, with_origin, write
 from registry.state.base import ReadResult
+from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
     OPERATIONS_MAX,
     TOO_MANY,
@@ -93,10 +104,23 @@ def _check(**given: Any) -> Check:
     return msgspec.structs.replace(Check(**given), definition=known, type="", create_index=0)
 
 
+def _kv(
+    verb: str = "", key: bytes = b"", value: bytes = b"", secret: bool = False, **given: Any
+) -> KvOperation:
+    secret = secret and (bool(value) or verb in ("set", "cas", "lock", "unlock"))
+    return KvOperation(verb=verb, key=key, value=SecretValue(value) if secret else value, **given)
+
+
 _KEY: Final = JsonReader(lambda value, path: text(value, path).encode(), text.schema)
 
 _OPERATION_FIELDS: Final[Fields] = fields(
-    kv=record(KvOperation, "or_empty", key=_KEY),
+    kv=struct(
+        _kv,
+        {
+            **fields_of(KvOperation, "or_empty", key=_KEY, value=encoded_bytes),
+            **fields(secret=flag),
+        },
+    ),
     node=record(NodeOperation),
     service=record(
         ServiceOperation, service=struct(_service, {**SERVICE_FIELDS, **fields(content_hash=text)})
@@ -147,6 +171,8 @@ class TxnObject(TypedDict):
     _TOO_MANY,
     OVER_LIMIT,
     _LARGE_VALUE,
+    *SECRET_REFUSALS,
+    UNDECRYPTABLE,
     conditional=(*BLOCKING, *CONSISTENCY),  # ignored if the transaction writes
 )
 async def run(request: ApiRequest) -> ApiResponse:
@@ -166,7 +192,8 @@ async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> Api
     if any(map(is_write, operations)):
         command = with_origin(request, Txn(operations=operations))
         return await _response(await write(request, command))
-    meta = await request.agent.read(TxnRead(operations=operations), parse_options(request))
+    query = TxnRead(operations=operations, reveals=request.agent.config.acl.enabled)
+    meta = await request.agent.read(query, parse_options(request))
     return await _read_response(meta)
 
 
@@ -243,7 +270,7 @@ def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:
         return replace(operation, node=replace(node, datacenter=datacenter))
     if not isinstance(operation, KvOperation):
         return operation
-    size, limit = len(operation.value), request.agent.config.limits.kv_max_value_size
+    size, limit = len(plain_value(operation.value)), request.agent.config.limits.kv_max_value_size
     if size > limit:
         raise _LARGE_VALUE.error(operation.key, size, limit)
     if operation.verb == "get-or-empty":

@@ -56,12 +56,15 @@ class Gate:
     def __init__(
         self, machine: StateMachine, *, datacenter: str, default_policy: str, key_list_policy: bool
     ) -> None:
+        from registry.server.secrets.keeper import SecretKeeper  # not needed without a gate
+
         self._reader = machine.reader
         self._datacenter = datacenter
         self._default_policy = default_policy
         self._key_list_policy = key_list_policy
         self._known: dict[str, Clearance] = {}
         self._version = 0
+        self.secrets = SecretKeeper(machine)
         machine.topics.listen(self._note_changes)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:

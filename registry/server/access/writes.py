@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 from msgspec.structs import replace
 
 from registry.errors import NotLeader
+from registry.server.members import validate_level
 from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import OVERTAKEN, CheckedRights, Contested
 from registry.state.base import Command, ReadOptions
+from registry.state.txn import TxnOutcome, carries_secret
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Gate
@@ -17,6 +20,9 @@ if TYPE_CHECKING:
 
 #: How often a command is checked and proposed while other writes keep changing the owners.
 _ATTEMPTS: Final = range(3)
+
+#: The feature level that introduced `SecretValue`.
+SECRETS_LEVEL: Final = 4
 
 _CONTESTED: Final = frozenset(get_args(Contested))
 
@@ -35,13 +41,23 @@ async def propose_checked(server: Server, gate: Gate, command: Command, token: s
     )
     if server.validators:
         command.authorize(rights, reader)  # a plugin must not see or answer a denied write
-        if refused := await plugin_refusal(server.validators, command):
+        secret_keys = gate.secrets.secret_keys(command)
+        if refused := await plugin_refusal(server.validators, command, secret_keys):
             return refused
         rights = gate.clearance(token, command.ignores_token).rights
+    secrets = gate.secrets
     for _ in _ATTEMPTS:
         checked = CheckedRights(rights) if type(command) in _CONTESTED else None
         command.authorize(checked or rights, reader)
-        result = await server.propose(command, checked.writes if checked else None)
+        writes = checked.writes if checked else None
+        if (secrets.is_needed or carries_secret(command)) and secrets.secret_keys(command):
+            validate_level(SECRETS_LEVEL, driver.configuration.servers, server.server_members())
+            result = await secrets.propose(command, rights, partial(server.propose, checked=writes))
+        else:
+            result = await server.propose(command, writes)
         if result is not OVERTAKEN:
             break
-    return command.visible(rights, result)
+    result = command.visible(rights, result)
+    if secrets.is_needed and isinstance(result, TxnOutcome):
+        return await secrets.shown_outcome(result, rights)
+    return result

@@ -135,6 +135,8 @@ class Reads:
             try:
                 clearance = None if self._access is None else self._access.admit(query, token)
                 found = await self._run(query, options, clearance)
+                if clearance and self._access and (secrets := self._access.secrets).is_needed:
+                    found = found[0], await secrets.shown(query, found[1], clearance.rights)
             except StorageError as cause:
                 self.on_failure(cause)
                 raise

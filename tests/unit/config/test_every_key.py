@@ -104,6 +104,12 @@ SHOWN_BY = {
     "cluster/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
     "broken_pair": "cert_file key_file",
     "cluster/test_command_line.py::test_exec_on_many_nodes": "disable_remote_exec",
+    "security/test_secret_values.py::test_no_file_and_no_snapshot_has_the_plain_text": (
+        "secrets.prefixes"
+    ),
+    "security/test_secret_values.py::test_registry_key_services_and_a_plain_write_at_the_same_"
+    "time": "secrets.key_service",
+    "security/test_secret_values.py::test_rotation_and_a_missing_key": "secrets.key_file",
     "unit/agent/local/test_anti_entropy.py::test_status_is_written_at_once_and_output_later": (
         "check_update_interval"
     ),

@@ -1,0 +1,187 @@
+"""Decides which values are secret, seals them in writes, and opens or hides them in answers.
+
+A value is secret if the write says so, if its key has a configured prefix, or if the key holds a
+secret already. The state itself refuses a plain value over a secret (`kv.put_entry`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.acl.rights import Need, Rights
+from registry.errors import SecretUnavailable
+from registry.hooks import KeyService
+from registry.server.secrets.sealing import Sealer
+from registry.state.base import Command, Query, Refused, max_index
+from registry.state.key_listings import KvList
+from registry.state.kv import (
+    SECRETS_INDEX,
+    SECRETS_TOPIC,
+    KvEntry,
+    KvGet,
+    KvPair,
+    SecretValue,
+    get_entry,
+    plain_value,
+)
+from registry.state.machine import StateMachine
+from registry.state.pages import Pages, encode_pages
+from registry.state.topics import ALL, Topic
+from registry.state.txn import KvResult, Txn, TxnOutcome, TxnRead, ValueWrite, value_writes
+from registry.values.quote import quote
+
+#: The encoded name of the field `SecretValue.sealed`. A page without it has no secret.
+_MARK: Final = b"\xa6sealed"
+
+#: Values that are decrypted in one turn of the event loop; the largest take 0.2 ms each.
+_OPENED_PER_TURN: Final = 16
+#: Results of a transaction that are examined in one turn of the event loop.
+_RESULTS_PER_TURN: Final = 2048
+
+
+class SecretKeeper:
+    """The secret values of one server with access control."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._reader = machine.reader
+        #: False until there is a secret or a prefix. Reads and plain writes then skip the keeper.
+        self.is_needed = bool(max_index(self._reader, SECRETS_INDEX))
+        machine.topics.listen(self._note_changes)
+        self._sealer = Sealer((), "file", "")
+        self._prefixes: tuple[bytes, ...] = ()
+        #: Keys whose secret is proposed but not yet applied, with the number of such writes.
+        self._pending: Counter[bytes] = Counter()
+        self._opened = 0
+
+    def configure(
+        self, services: Iterable[KeyService], service: str, key_file: str, prefixes: Iterable[str]
+    ) -> None:
+        self._sealer = Sealer(services, service, key_file)
+        self._prefixes = tuple(prefix.encode() for prefix in prefixes)
+        self.is_needed |= bool(self._prefixes)
+
+    def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if SECRETS_TOPIC in topics or ALL in topics:
+            self.is_needed |= bool(max_index(self._reader, SECRETS_INDEX))
+
+    def secret_keys(self, command: Command) -> set[bytes]:
+        """The keys for which a command writes a secret."""
+        return {write.key for write in value_writes(command) if self._is_secret(write)}
+
+    def _is_secret(self, write: ValueWrite) -> bool:
+        if isinstance(write.value, SecretValue):
+            return True
+        return bool(write.value) and (
+            write.key.startswith(self._prefixes)
+            or write.key in self._pending
+            or self._holds_secret(write.key)
+        )
+
+    def _holds_secret(self, key: bytes) -> bool:
+        entry = get_entry(self._reader, key)
+        return entry is not None and isinstance(entry.value, SecretValue)
+
+    async def propose(
+        self, command: Command, rights: Rights, propose: Callable[[Command], Awaitable[Any]]
+    ) -> Any:
+        """Seal the secrets of a command and propose it. Raises `SecretUnavailable`."""
+        keys = self.secret_keys(command)
+        for write in value_writes(command):
+            if refused := self._refusal(write, rights):
+                return refused
+        self.is_needed = True
+        self._pending.update(keys)
+        try:
+            return await propose(await self._sealed(command, keys))
+        finally:
+            for key in keys:
+                self._pending[key] -= 1
+                if not self._pending[key]:
+                    del self._pending[key]
+
+    def _refusal(self, write: ValueWrite, rights: Rights) -> Refused | None:
+        key, value = write.key, write.value
+        if isinstance(value, SecretValue):
+            if not value.plain:  # probably a hidden secret that a client writes back
+                return Refused(f"the secret for key {quote(key)} is empty", "bad-request")
+        elif value and self._holds_secret(key) and not _may_read(rights, key):
+            # The client has seen no value, and may have built the new one on that.
+            text = f"key {quote(key)} holds a secret that this token cannot read"
+            return Refused(f"Permission denied: {text}: to replace it, write a secret", "forbidden")
+        return None
+
+    async def _sealed(self, command: Command, keys: set[bytes]) -> Command:
+        async def seal(write: Any) -> Any:
+            if not (value_writes(write) and write.value and write.key in keys):
+                return write
+            sealed = await self._sealer.seal(write.key, plain_value(write.value))
+            return replace(write, value=SecretValue(sealed=sealed))
+
+        if isinstance(command, Txn):
+            operations = [await seal(operation) for operation in command.operations]
+            return replace(command, operations=tuple(operations))
+        single: Command = await seal(command)
+        return single
+
+    async def shown_outcome(self, outcome: TxnOutcome, rights: Rights) -> TxnOutcome:
+        """Like `shown`, for a transaction that has written."""
+        try:
+            return await self._outcome(outcome, rights)
+        except SecretUnavailable as problem:
+            raise SecretUnavailable(f"{problem} (the transaction was applied)") from problem
+
+    async def shown(self, asked: Query, value: Any, rights: Rights) -> Any:
+        """An answer with each secret decrypted or hidden. Raises `SecretUnavailable`."""
+        if not isinstance(asked, KvGet | KvList | TxnRead) or isinstance(value, Refused):
+            return value
+        reader = rights if asked.reveals else None
+        if isinstance(asked, KvGet):
+            return value and await self._entry(asked.key, value, reader)
+        if isinstance(value, TxnOutcome):
+            return await self._outcome(value, reader)
+        if isinstance(value, Pages):
+            return await self._pages(value, reader)
+        return await self._pairs(value, reader)
+
+    async def _outcome(self, outcome: TxnOutcome, rights: Rights | None) -> TxnOutcome:
+        results = list(outcome.results)
+        for at, each in enumerate(results):
+            if isinstance(each, KvResult) and isinstance(each.entry.value, SecretValue):
+                results[at] = KvResult(each.key, await self._entry(each.key, each.entry, rights))
+            if not (at + 1) % _RESULTS_PER_TURN:
+                await asyncio.sleep(0)
+        return replace(outcome, results=tuple(results))
+
+    async def _pages(self, pages: Pages, rights: Rights | None) -> Pages:
+        pieces: list[bytes] = []
+        for piece in pages.pieces:
+            if _MARK in piece:
+                pieces += encode_pages(await self._pairs(Pages(KvList, [piece]).rows(), rights))
+            else:
+                pieces.append(piece)
+            await asyncio.sleep(0)
+        return Pages(KvList, pieces)
+
+    async def _pairs(self, pairs: Iterable[KvPair], rights: Rights | None) -> list[KvPair]:
+        return [(key, await self._entry(key, entry, rights)) for key, entry in pairs]
+
+    async def _entry(self, key: bytes, entry: KvEntry, rights: Rights | None) -> KvEntry:
+        if not isinstance(entry.value, SecretValue) or not entry.value.sealed:
+            return entry
+        if rights is None or not _may_read(rights, key):
+            return replace(entry, value=SecretValue())
+        self._opened += 1
+        if not self._opened % _OPENED_PER_TURN:
+            await asyncio.sleep(0)
+        return replace(entry, value=SecretValue(await self._sealer.open(key, entry.value.sealed)))
+
+
+def _may_read(rights: Rights, key: bytes) -> bool:
+    # `explain` decides also in the mode "observe"; `allows` records the use for `acl suggest`.
+    need = Need("key", key.decode("utf-8", "surrogateescape"), "read-secret")
+    return rights.explain(need).allowed and rights.allows(*need)

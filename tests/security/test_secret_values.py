@@ -1,0 +1,322 @@
+"""Secret values, from the HTTP API and the command line down to the files of the servers."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Event
+from typing import Any, NamedTuple
+
+import pytest
+
+from registry.builtins import registry_key_services
+from registry.cli.main import main
+from registry.errors import ConfigError, SecretUnavailable
+from registry.hooks import (
+    Change,
+    ChangeSink,
+    KeyService,
+    KvValidator,
+    KvWrite,
+    WriteRefused,
+    hookimpl,
+)
+from registry.server.reading import long_reads
+from registry.server.secrets.sealing import Sealer
+from registry.testing.agent_thread import agent_thread
+from registry.testing.process import wait_until
+from support.leaks.cluster import (
+    ACL,
+    MASTER,
+    GuardedAgent,
+    guarded_agent,
+    guarded_cluster,
+    new_key,
+    write_keys,
+)
+
+TEXT = os.urandom(12).hex()  # random, so that compression cannot hide it in a file
+ENCODED = b64encode(TEXT.encode()).decode()
+SERVER = ("-server", "-bootstrap")
+
+
+class CarelessPlugin:
+    """Keeps all changes, and quotes values in its refusals and exceptions."""
+
+    def __init__(self) -> None:
+        self.changes: dict[str, Any] = {}
+
+    @hookimpl
+    def registry_change_sinks(self) -> list[ChangeSink]:
+        async def deliver(changes: Sequence[Change]) -> None:
+            self.changes.update((each.key, each.value) for each in changes)
+
+        return [ChangeSink(name="all", deliver=deliver)]
+
+    @hookimpl
+    def registry_kv_validators(self) -> list[KvValidator]:
+        def validate(write: KvWrite) -> None:
+            raise (WriteRefused if "refused" in write.key else ValueError)(repr(write.value))
+
+        return [KvValidator(name="v", validate=validate, prefix="vault/bad/", on_failure="refuse")]
+
+
+class World(NamedTuple):
+    root: Path
+    agents: list[GuardedAgent]
+    plugin: CarelessPlugin
+    writer: str  # a token that writes all keys, without read-secret
+    reader: str  # a token that reads all keys, with read-secret
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    root, plugin = tmp_path_factory.mktemp("secrets"), CarelessPlugin()
+    with guarded_cluster(root, {"careless": plugin}) as agents:
+        writer = agents[0].token_with('key_prefix "" { policy = "write" }')
+        reader = agents[0].token_with('key_prefix "" {\npolicy = "read"\nsecrets = "read"\n}')
+        yield World(root, agents, plugin, writer, reader)
+
+
+@pytest.fixture
+def agent(world: World) -> GuardedAgent:
+    return world.agents[1]
+
+
+def shown(agent: GuardedAgent, key: str, token: str = MASTER) -> tuple[str | None, bool]:
+    entry = agent.do(f"GET /v1/kv/{key}", token=token)[0]
+    return entry["Value"], entry.get("Secret", False)
+
+
+def op(verb: str, key: str, **fields: Any) -> dict[str, Any]:
+    return {"KV": {"Verb": verb, "Key": key, **fields}}
+
+
+def files(directory: Path) -> bytes:
+    return b"".join(path.read_bytes() for path in directory.rglob("*") if path.is_file())
+
+
+def test_only_read_secret_shows_the_value(world: World) -> None:
+    for agent in world.agents:
+        key = f"shown/{agent.name}"
+        agent.do(f"PUT /v1/kv/{key}?secret", TEXT, world.writer)
+        for token, value in ((world.writer, None), (world.reader, ENCODED)):
+            for form in ("", "?recurse", "?consistent"):
+                assert shown(agent, key + form, token) == (value, True)
+            found = agent.do("PUT /v1/txn", [op("get", key), op("get-tree", key)], token)
+            assert [each["KV"]["Value"] for each in found["Results"]] == [value, value]
+        for token, value in ((world.writer, None), (MASTER, ENCODED)):
+            found = agent.do("PUT /v1/txn", [op("delete", "none"), op("get", key)], token)
+            assert found["Results"][0]["KV"]["Value"] == value
+        assert agent.send(f"GET /v1/kv/{key}?raw", token=world.reader).text == TEXT
+        assert agent.send(f"GET /v1/kv/{key}?raw", token=world.writer).status == 403
+
+
+def test_secrets_in_a_long_listing(
+    world: World, agent: GuardedAgent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 0)
+    agent.do(
+        "PUT /v1/txn", [op("set", f"long/{n:02}", Value=ENCODED, Secret=n > 9) for n in range(64)]
+    )
+    for token, value in ((world.writer, None), (world.reader, ENCODED)):
+        entries = agent.do("GET /v1/kv/long/?recurse", token=token)
+        assert [each["Value"] for each in entries] == [ENCODED] * 10 + [value] * 54
+    agent.do("DELETE /v1/kv/long/?recurse")
+
+
+def test_no_file_and_no_snapshot_has_the_plain_text(world: World, agent: GuardedAgent) -> None:
+    secret, plain = os.urandom(12).hex(), os.urandom(12).hex()
+    value = b64encode(secret.encode()).decode()
+    session = agent.do("PUT /v1/session/create")["ID"]
+    for target in ("a?secret", "a", "b?secret&cas=0", f"c?secret&acquire={session}", "vault/d"):
+        assert agent.do(f"PUT /v1/kv/{target}", secret)
+    agent.do("PUT /v1/txn", [op("set", "e", Value=value, Secret=True), op("set", "e", Value=value)])
+    agent.do("PUT /v1/kv/plain", plain)
+    assert {shown(agent, key) for key in ("a", "b", "c", "vault/d", "e")} == {(value, True)}
+    stored = files(world.root)
+    snapshot = gzip.decompress(agent.send("GET /v1/snapshot").text.encode("latin-1"))
+    for content in (stored, snapshot):
+        assert [each.encode() in content for each in (plain, secret, value)] == [True, False, False]
+
+
+def test_writing_back_a_hidden_value_does_not_destroy_it(world: World, agent: GuardedAgent) -> None:
+    agent.do("PUT /v1/kv/kept?secret", TEXT)
+    index = agent.do("GET /v1/kv/kept")[0]["ModifyIndex"]
+    for line, body, status in (
+        ("kv/kept", "", 409),
+        ("kv/kept?secret", "", 400),
+        (f"kv/kept?cas={index}", "appended", 403),
+        ("txn", [op("set", "kept", Value=None)], 409),
+        ("txn", [op("set", "kept", Value=None, Secret=True)], 400),
+    ):
+        reply = agent.send(f"PUT /v1/{line}", body, world.writer)
+        assert (reply.status, "secret" in reply.text) == (status, True)
+    assert not agent.do("PUT /v1/kv/kept?secret&cas=1", "stale", world.writer)
+    session = agent.do("PUT /v1/session/create")["ID"]
+    for verb in ("acquire", "release", "acquire"):
+        assert agent.do(f"PUT /v1/kv/kept?{verb}={session}", "", world.writer)
+    agent.do(f"PUT /v1/session/destroy/{session}")
+    assert shown(agent, "kept") == (ENCODED, True)
+
+
+def test_streams_search_sinks_and_history_hide_it_from_all(
+    world: World, agent: GuardedAgent
+) -> None:
+    agent.do("PUT /v1/kv/hidden", TEXT)
+    index = agent.do("GET /v1/kv/hidden")[0]["ModifyIndex"]
+    agent.do("PUT /v1/kv/hidden?secret", TEXT)
+    wait_until(lambda: "Secret" in world.plugin.changes.get("hidden", ()), lambda: "the change")
+    wait_until(lambda: "Secret" in agent.send("GET /v1/history/hidden").text, lambda: "the version")
+    assert world.plugin.changes["hidden"]["Value"] is None
+    for path in ("stream?topic=key:hidden", "stream?topic=prefix:hidden", "history/hidden"):
+        text = agent.send(f"GET /v1/{path}").text
+        assert ('"Secret":true' in text, ENCODED in text) == (True, False)
+    assert "hidden" not in agent.send(f"GET /v1/internal/ui/search?text={TEXT}").text
+    assert "keeps no secret" in agent.send(f"PUT /v1/history-rollback/hidden?to={index}").text
+    assert shown(agent, "hidden") == (ENCODED, True)
+
+
+def test_appconfig_needs_read_secret(world: World, agent: GuardedAgent) -> None:
+    agent.do("PUT /v1/kv/config/shop/default/password?secret", "a${b}$${")
+    assert agent.do("GET /v1/appconfig/shop", token=world.reader) == {"password": "a${b}$${"}
+    reply = agent.send("GET /v1/appconfig/shop", token=world.writer)
+    assert (reply.status, "lacks read-secret" in reply.text) == (422, True)
+
+
+@pytest.mark.parametrize(("key", "status"), [("refused", 400), ("fails", 403)])
+def test_validators_cannot_quote_it(
+    agent: GuardedAgent, caplog: pytest.LogCaptureFixture, key: str, status: int
+) -> None:
+    reply = agent.send(f"PUT /v1/kv/vault/bad/{key}", TEXT)
+    assert reply.status == status
+    assert TEXT not in reply.text + caplog.text + agent.send("GET /v1/agent/plugins").text
+
+
+def test_export_and_import(
+    world: World, agent: GuardedAgent, capfd: pytest.CaptureFixture[str]
+) -> None:
+    def kv(token: str, verb: str, *words: str) -> tuple[int, str]:
+        status = main(["kv", verb, f"-http-addr={agent.address}", f"-token={token}", *words])
+        return status, capfd.readouterr().out
+
+    kv(world.writer, "put", "-secret", "cli/a", TEXT)
+    assert kv(world.writer, "get", "cli/a") == kv(world.writer, "export", "-secrets") == (1, "")
+    _, without = kv(MASTER, "export", "cli/")
+    assert json.loads(without) == [{"key": "cli/a", "flags": 0, "value": None, "secret": True}]
+    assert kv(world.writer, "import", without) == (0, "")
+    assert kv(world.reader, "get", "cli/a") == (0, f"{TEXT}\n")
+    for _ in ("one key", "a transaction"):
+        _, complete = kv(world.reader, "export", "-secrets", "cli/")
+        kv(world.writer, "delete", "cli/a")
+        kv(world.writer, "import", complete)
+        assert shown(agent, "cli/a") == (ENCODED, True)
+        kv(world.writer, "put", "cli/b", "plain")
+
+
+def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
+    old, new, path = new_key(), new_key(), tmp_path / "keys"
+    with guarded_agent(
+        tmp_path, "a", *SERVER, secrets={"key_file": write_keys(path, old)}
+    ) as agent:
+        agent.do("PUT /v1/kv/old?secret", TEXT)
+        write_keys(path, new, old)
+        agent.do("PUT /v1/agent/reload")
+        agent.do("PUT /v1/kv/new?secret", TEXT)
+        assert shown(agent, "old") == (ENCODED, True)
+        write_keys(path, new)
+        agent.do("PUT /v1/agent/reload")
+        assert shown(agent, "new") == (ENCODED, True)
+        assert "lacks the key whose SHA-256" in agent.send("GET /v1/kv/old").text
+    with guarded_agent(tmp_path, "a", *SERVER) as agent:
+        for method in ("GET", "PUT"):
+            assert "set secrets.key_file" in agent.send(f"{method} /v1/kv/new", "a").text
+    with guarded_agent(tmp_path, "a", *SERVER, acl={}) as agent:
+        assert shown(agent, "new") == (None, True)
+        assert agent.send("PUT /v1/kv/new", "a").status == 409
+        assert "set acl.enabled" in agent.send("PUT /v1/kv/b?secret", TEXT).text
+        assert (
+            "set acl.enabled"
+            in agent.send("PUT /v1/txn", [op("set", "b", Value=ENCODED, Secret=True)]).text
+        )
+    assert TEXT.encode() not in files(tmp_path)
+
+
+class SlowKeys:
+    """A key service that answers only after the second write has arrived."""
+
+    def __init__(self) -> None:
+        self.asked, self.second_write = Event(), Event()
+
+    @hookimpl
+    def registry_key_services(self) -> list[KeyService]:
+        def reverse(key: bytes, key_file: str) -> bytes:
+            self.asked.set()
+            self.second_write.wait(5)
+            return key[::-1]
+
+        return [KeyService(name="slow", wrap=reverse, unwrap=reverse)]
+
+    @hookimpl
+    def registry_kv_validators(self) -> list[KvValidator]:
+        return [
+            KvValidator(name="v", validate=lambda write: write.flags and self.second_write.set())
+        ]
+
+
+def test_registry_key_services_and_a_plain_write_at_the_same_time(tmp_path: Path) -> None:
+    keys = SlowKeys()
+    running = guarded_agent(
+        tmp_path, "a", *SERVER, plugins={"keys": keys}, secrets={"key_service": "slow"}
+    )
+    with running as agent, ThreadPoolExecutor() as pool:
+        first = pool.submit(agent.do, "PUT /v1/kv/a?secret", "first")
+        assert keys.asked.wait(5)
+        agent.do("PUT /v1/kv/a?flags=1", TEXT)
+        assert first.result()
+        assert shown(agent, "a") == (ENCODED, True)
+        assert TEXT.encode() not in files(tmp_path)
+
+
+def test_neither_default_allow_nor_observing_shows_it(tmp_path: Path) -> None:
+    acl = {**ACL, "default_policy": "allow"}
+    secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
+    with guarded_agent(tmp_path, "a", *SERVER, acl=acl, secrets=secrets) as agent:
+        agent.do("PUT /v1/kv/a?secret", TEXT, "")
+        assert shown(agent, "a", "") == (None, True)
+
+
+async def test_a_sealed_value_is_bound_to_its_key(tmp_path: Path) -> None:
+    sealer = Sealer(registry_key_services(), "file", write_keys(tmp_path / "keys", new_key()))
+    sealed = await sealer.seal(b"a", b"text")
+    assert await sealer.open(b"a", sealed) == b"text"
+    assert await sealer.seal(b"a", b"text") != sealed
+    for key, raw in ((b"b", sealed), (b"a", sealed[:-1] + bytes([sealed[-1] ^ 1])), (b"a", b"x")):
+        with pytest.raises(SecretUnavailable, match="damaged"):
+            await sealer.open(key, raw)
+
+
+@pytest.mark.parametrize(
+    ("config", "text"),
+    [
+        ({"acl": {}, "secrets": {"key_service": "x"}}, "requires 'acl.enabled"),
+        ({"secrets": {"prefixes": ["a/"]}}, "requires secrets.key_file"),
+        ({"secrets": {"key_service": "x"}}, "there is no key service 'x'"),
+        ({"secrets": {"key_file": "missing"}}, "is not a file"),
+        ({"secrets": {"key_file": "short"}}, "line 2 is not 32 bytes"),
+        ({"secrets": {"key_file": "open"}}, "is open to all users"),
+    ],
+)
+def test_wrong_settings_stop_the_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: dict[str, Any], text: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    write_keys(tmp_path / "short", new_key(), "YQ==")
+    Path(write_keys(tmp_path / "open", new_key())).chmod(0o644)
+    with pytest.raises(ConfigError, match=text), agent_thread(config={"acl": ACL, **config}):
+        pass
