@@ -322,11 +322,30 @@ def _make_server(
         show=show_record,
         gate=_gate(config, machine),
     )
-    if config.acl.enabled:
-        from registry.server.acl.duties import AclDuties
-
-        server.duties.acl = AclDuties(server, config.acl.tokens.master)
+    if server.gate is not None:
+        _add_acl_duties(server, server.gate, config, data_dir)
     return server
+
+
+def _add_acl_duties(server: Server, gate: Gate, config: AgentConfig, data_dir: Path | None) -> None:
+    from registry.server.acl.duties import AclDuties
+    from registry.server.acl.secondary import SecondaryAcl
+    from registry.server.acl.settings import AclSettings
+
+    acl = config.acl
+    ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns) / SECOND
+    settings = AclSettings(
+        primary=config.primary_datacenter,
+        master_secret=acl.tokens.master,
+        data_dir=data_dir,
+        replicates_tokens=acl.enable_token_replication,
+        down_policy=acl.down_policy,
+        ttl_s=ttl_s,
+        ttl_with_roles_s=min(ttl_s, acl.role_ttl_ns / SECOND),
+    )
+    if config.primary_datacenter != config.datacenter:
+        server.secondary = SecondaryAcl(server, gate, settings)
+    server.duties.acl = AclDuties(server, gate, settings)
 
 
 def _gate(config: AgentConfig, machine: StateMachine) -> Gate | None:

@@ -358,6 +358,9 @@ _RULES: tuple[_Rule, ...] = (
 def config_warnings(config: AgentConfig) -> Iterator[str]:
     """Yield the warnings about a valid configuration."""
     expect = config.bootstrap_expect
+    is_primary = config.server and config.primary_datacenter == config.datacenter
+    if config.acl.enabled and config.acl.tokens.master and not is_primary:
+        yield "without effect: acl.tokens.master: only servers of the primary datacenter use it"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
     if expect == 2:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from registry.errors import NoPath, NotLeader, PermissionDenied, Unavailable
+from registry.errors import NoPath, NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
 from registry.server.autopilot import AutopilotReport
@@ -22,6 +22,7 @@ from registry.state.access.prepared import without_token
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 from registry.state.prepared import Execution, RunQuery, resolve
+from registry.values.acl import AclReplicationStatus, Token
 from registry.values.gossip_keys import PoolKeys
 from registry.values.prepared_query import PreparedQuery
 
@@ -142,6 +143,18 @@ async def fail_over(server: Server, call: calls.FailoverCall) -> Execution:
     return found
 
 
+async def bootstrap_acl(server: Server, call: calls.AclBootstrapCall) -> Token:
+    if server.duties.acl is None:
+        raise Rejected("ACL support disabled")
+    return await server.duties.acl.bootstrap()
+
+
+async def acl_replication(server: Server, call: calls.AclReplicationCall) -> AclReplicationStatus:
+    if not server.driver.is_leader:
+        raise NotLeader(server.driver.leader_id)
+    return server.secondary.replication.status if server.secondary else AclReplicationStatus()
+
+
 async def fire(server: Server, call: calls.FireCall) -> None:
     server.on_fire(call.name, call.payload)
 
@@ -156,6 +169,8 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.RemoveCall: remove_server,
     calls.TransferCall: transfer_leader,
     calls.AutopilotCall: autopilot_health,
+    calls.AclBootstrapCall: bootstrap_acl,
+    calls.AclReplicationCall: acl_replication,
     calls.DumpCall: open_dump,
     calls.PeersCall: peers,
     calls.RelayCall: relay,

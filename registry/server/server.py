@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -73,6 +73,9 @@ from registry.tasks import task_group
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
 
+if TYPE_CHECKING:
+    from registry.server.acl.secondary import SecondaryAcl
+
 logger = logging.getLogger("registry.server")
 
 T = TypeVar("T")
@@ -121,6 +124,8 @@ class Server:
         self.network = network
         #: None while access control is off.
         self.gate = gate
+        #: Set if access control is on, and another datacenter is the primary.
+        self.secondary: SecondaryAcl | None = None
         self._other_gates = OtherGates(settings.facts.node_name, machine.reader)
         #: Whether this server is asking the leader to remove its id from the Raft configuration.
         self.is_leaving = False
@@ -183,6 +188,8 @@ class Server:
             group.create_task(self.readmission.run())
             group.create_task(self.feed.run())
             group.create_task(self.datacenters.run())
+            if self.secondary is not None:
+                group.create_task(self.secondary.grants.run())
 
     def use_plugins(
         self, *, sinks: Sequence[ChangeSink], validators: Sequence[KvValidator]
@@ -347,7 +354,7 @@ class Server:
                 others.validate_open()
             elif not others.allow_stale_reads():
                 raise NotLeader(self.driver.leader_id)
-        return self.reads.read(query, options, token)
+        return (self.secondary or self.reads).read(query, options, token)
 
     async def ask(self, call: Call[T], token: str = "") -> T:
         """Answer a call, or make the leader answer if only it can.

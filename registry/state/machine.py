@@ -35,7 +35,7 @@ from registry.state import (
     txn,
 )
 from registry.state.access import rechecked
-from registry.state.acl import grants, policies, setup, tokens
+from registry.state.acl import grants, legacy, policies, replicas, setup, tokens
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import old_commands, restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
@@ -90,6 +90,8 @@ FAMILIES: Final = (
     policies,
     tokens,
     setup,
+    legacy,
+    replicas,
 )
 
 #: All modules that store rows in the state.

@@ -84,3 +84,17 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def is_expired(self, now_ms: int) -> bool:
         return 0 < self.expires_ms <= now_ms
+
+
+class AclReplicationStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The replication from the primary datacenter. The indexes are those of the primary."""
+
+    enabled: bool = False
+    running: bool = False
+    source_datacenter: str = ""
+    replication_type: str = ""  # "policies" (with roles), or "tokens" for everything
+    replicated_index: int = 0
+    replicated_role_index: int = 0
+    replicated_token_index: int = 0
+    last_success_ms: int = 0
+    last_error_ms: int = 0

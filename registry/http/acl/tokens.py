@@ -27,6 +27,7 @@ from registry.state.acl.tokens import (
     CloneToken,
     CreateToken,
     DeleteToken,
+    GetOwnToken,
     GetToken,
     ListTokens,
     UpdateToken,
@@ -114,6 +115,12 @@ def _command(path: str, token: Token, ttl_ns: int) -> CreateToken | CloneToken |
 async def get_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return a token. Only acl write shows its secret."""
     return await answer_one(request, GetToken(accessor=ACCESSOR.of(request)), token_view)
+
+
+@routes.get("/v1/acl/token/self", *READ, NOT_FOUND)
+async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
+    """Return the token of the request."""
+    return await answer_one(request, GetOwnToken(secret=request.token), token_view)
 
 
 @routes.get("/v1/acl/tokens", *READ, BY_POLICY, _BY_ROLE, _BY_METHOD)

@@ -11,26 +11,14 @@ routes = Routes()
 
 #: Patterns and methods of the old and the new ACL API.
 OPERATIONS = {
-    "/v1/acl/bootstrap": "PUT",
-    "/v1/acl/replication": "GET",
-    "/v1/acl/rules/translate": "POST",
-    "/v1/acl/rules/translate/": "GET",
     "/v1/acl/login": "POST",
     "/v1/acl/logout": "POST",
-    "/v1/acl/token/self": "GET",
     "/v1/acl/auth-methods": "GET",
     "/v1/acl/auth-method": "PUT",
     "/v1/acl/auth-method/": "GET PUT DELETE",
     "/v1/acl/binding-rules": "GET",
     "/v1/acl/binding-rule": "PUT",
     "/v1/acl/binding-rule/": "GET PUT DELETE",
-    "/v1/acl/create": "PUT",
-    "/v1/acl/update": "PUT",
-    "/v1/acl/destroy/": "PUT",
-    "/v1/acl/info/": "GET",
-    "/v1/acl/clone/": "PUT",
-    "/v1/acl/list": "GET",
-    "/v1/internal/acl/authorize": "POST",
 }
 
 

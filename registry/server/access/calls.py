@@ -35,6 +35,8 @@ async def _current_rights(server: Server, gate: Gate, call: Call[Any], token: st
     Only open calls use this server's own state instead, because they must work without a leader.
     """
     driver = server.driver
+    if gate.prepare is not None and (token or server.secondary):
+        await gate.prepare(token, call.ignores_token)
     if call.ignores_token and not (token and driver.leader_id):
         return gate.clearance(token, ignores_token=True).rights
     if driver.is_leader:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import math
 import time
 import zlib
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -65,6 +67,12 @@ class Gate:
         self._known: dict[str, Clearance] = {}
         self._version = 0
         self.secrets = SecretKeeper(machine)
+        # `registry.server.acl` sets the next three if the state may lack a valid token.
+        self.find_grant: Callable[[str], Grant | None] = partial(grant_of, machine.reader)
+        #: To be awaited before `clearance`, with the same arguments.
+        self.prepare: Callable[[str, bool], Awaitable[None]] | None = None
+        #: A waiting read checks its token again after this time.
+        self.recheck_s = math.inf
         machine.topics.listen(self._note_changes)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
@@ -82,9 +90,21 @@ class Gate:
             return _UNKNOWN
         raise TokenNotFound
 
+    def forget(self, token: str) -> None:
+        """Make the next request of a token find its grant again."""
+        if known := self._known.get(token):
+            known.version = -1
+
+    async def prepare_read(self, query: Query, token: str) -> None:
+        """`prepare` for the token that `admit` will use."""
+        if type(query) is ExecuteQuery:
+            token = query.captured_token(self._reader) or token
+        if self.prepare is not None:
+            await self.prepare(token, query.ignores_token)
+
     def _look_up(self, token: str) -> Clearance | None:
         known = self._known.pop(token, None)
-        grant = grant_of(self._reader, token)
+        grant = self.find_grant(token)
         if grant is None:
             return None
         if known is None or known.grant != grant:

@@ -34,6 +34,10 @@ async def propose_checked(server: Server, gate: Gate, command: Command, token: s
         if not driver.is_leader:
             raise NotLeader(driver.leader_id)
         await server.reads.admit(ReadOptions())  # a new leader may not have applied a revocation
+    if server.secondary is not None and server.secondary.is_for_primary(command):
+        return await server.secondary.primary.write(command, token)
+    if gate.prepare is not None:
+        await gate.prepare(token, command.ignores_token)
     clearance = gate.clearance(token, command.ignores_token)
     rights, sent = clearance.rights, command.origin
     command = replace(

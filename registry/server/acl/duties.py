@@ -5,20 +5,28 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from registry.errors import ServerTooOld
-from registry.state.acl.setup import SetUpAcl, bootstrap_index
+from registry.errors import PermissionDenied, Rejected, ServerTooOld
+from registry.server.acl.settings import AclSettings
+from registry.server.rpc.calls import AclBootstrapCall
+from registry.state.acl.setup import BootstrapAcl, SetUpAcl, bootstrap_index
 from registry.state.acl.tables import RIGHTS_TOPIC, first_to_expire
 from registry.state.acl.tokens import ReapTokens
-from registry.state.base import Command, Refused
-from registry.state.topics import ALL
+from registry.state.base import Command, ReadOptions, Refused
+from registry.state.topics import ALL, Topic
 from registry.tasks import is_set_within
+from registry.values.acl import Token
 
 if TYPE_CHECKING:
+    from registry.server.access.gate import Gate
     from registry.server.server import Server
 
 logger = logging.getLogger("registry.server.acl")
+
+#: A file in the data directory of the leader. It allows one more bootstrap.
+RESET_FILE: Final = "acl-bootstrap-reset"
 
 #: Pause after a duty was refused.
 _RETRY_S: Final = 5.0
@@ -27,15 +35,59 @@ _RETRY_S: Final = 5.0
 class AclDuties:
     """The duties of one server. `lead` runs while the server is the leader."""
 
-    def __init__(self, server: Server, master_secret: str) -> None:
-        self._server = server
-        self._machine = server.machine
-        self._setup = SetUpAcl(master_secret=master_secret)
+    def __init__(self, server: Server, gate: Gate, settings: AclSettings) -> None:
+        self._server, self._gate, self._machine = server, gate, server.machine
+        self._setup = SetUpAcl(master_secret=settings.master_secret)
+        self._reset_file = settings.data_dir / RESET_FILE if settings.data_dir else None
+        if server.secondary is None:
+            gate.prepare = self._set_up_first
+            server.machine.topics.listen(self._note_restore)
 
     async def lead(self) -> None:
+        secondary = self._server.secondary
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._keep_set_up())
+            group.create_task(secondary.replication.run() if secondary else self._keep_set_up())
             group.create_task(self._reap())
+
+    async def bootstrap(self) -> Token:
+        """Create the first management token, or another one if the reset file has the index."""
+        if (secondary := self._server.secondary) is not None:
+            return await secondary.primary.ask(AclBootstrapCall())
+        await self._server.reads.admit(ReadOptions())
+        reader = self._machine.reader
+        if not bootstrap_index(reader):
+            await self._server.propose(self._setup)  # a configured master token comes first
+        command = BootstrapAcl(reset_index=await asyncio.to_thread(self._reset_index))
+        # Any client can ask, so a refusal must not cost an entry of the log.
+        result: Token | Refused = command.refusal(reader) or await self._server.propose(command)
+        if isinstance(result, Refused):
+            raise (PermissionDenied if result.kind == "forbidden" else Rejected)(result.reason)
+        logger.info("ACL bootstrap completed: accessor=%s", result.accessor_id)
+        if self._reset_file is not None:
+            with suppress(OSError):  # its index is no longer valid anyway
+                await asyncio.to_thread(self._reset_file.unlink)
+        return result
+
+    def _reset_index(self) -> int:
+        try:
+            return int(self._reset_file.read_text()) if self._reset_file else 0
+        except FileNotFoundError:
+            return 0
+        except (OSError, ValueError):
+            remedy = f"{RESET_FILE} must be readable and contain only the reset index"
+            raise Rejected(f"Invalid bootstrap reset file: {remedy}") from None
+
+    def _note_restore(self, topics: frozenset[Topic]) -> None:
+        if ALL in topics:
+            self._gate.prepare = self._set_up_first
+
+    async def _set_up_first(self, token: str, is_open: bool) -> None:
+        """The first request can overtake the leader's duties. It must find the master token."""
+        if not self._setup.is_needed(self._machine.reader):
+            self._gate.prepare = None
+        elif self._server.driver.is_leader:
+            with suppress(ServerTooOld):
+                await self._server.propose(self._setup)
 
     async def _keep_set_up(self) -> None:
         """Create the built-in objects, now and after each restore of the state."""
@@ -43,6 +95,7 @@ class AclDuties:
             with self._machine.topics.waiting((ALL,)) as restored:
                 while self._setup.is_needed(self._machine.reader):
                     await self._propose(self._setup)
+                self._gate.prepare = None
                 if not bootstrap_index(self._machine.reader):
                     logger.warning(
                         "access control has no management token, and the first client that asks "

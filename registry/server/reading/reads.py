@@ -126,11 +126,15 @@ class Reads:
                 if clearance is not first and isinstance(query, ChangedAfter):
                     return
                 either.event.clear()
-                await is_set_within(either.event, min(deadline - now_s(), clearance.left_s()))
+                left_s = min(deadline - now_s(), clearance.left_s(), access.recheck_s)
+                await is_set_within(either.event, left_s)
+                await access.prepare_read(query, token)
 
     async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
         while True:
             mode = await self.admit(options)
+            if self._access is not None and self._access.prepare is not None:
+                await self._access.prepare_read(query, token)
             generation = self._machine.generation
             try:
                 clearance = None if self._access is None else self._access.admit(query, token)

@@ -37,6 +37,7 @@ from registry.state.pages import Pages
 from registry.state.prepared import ExecuteQuery, Execution
 from registry.state.results import decode_result
 from registry.storage.store import Reader
+from registry.values.acl import AclReplicationStatus, Token
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
@@ -241,6 +242,23 @@ class LeavingCall(Call[bool], frozen=True, array_like=True):
     ignores_token = True
 
     server_id: str
+
+
+class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
+    """Creates the first management token. Raises `PermissionDenied` the second time."""
+
+    method = "acl-bootstrap"
+    repeatable = False
+    authorize = any_token
+    ignores_token = True
+
+
+class AclReplicationCall(LeaderCall[AclReplicationStatus], frozen=True, array_like=True):
+    """Asks the leader about the replication from the primary datacenter."""
+
+    method = "acl-replication"
+    authorize = any_token
+    ignores_token = True
 
 
 class TransferCall(LeaderCall[None], frozen=True, array_like=True):

@@ -47,6 +47,7 @@ class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
     texts: tuple[RuleText, ...] = ()
     local: bool = False
     has_roles: bool = False
+    down_policy: str = ""  # replaces the default policy if the token could not be looked up
 
     def is_expired(self, now_ms: float) -> bool:
         return 0 < self.expires_ms <= now_ms
@@ -82,7 +83,7 @@ def rights_of(grant: Grant, default_policy: str, datacenter: str) -> Rights:
     except InvalidRules:
         # Another version has stored the text. It may deny something, so nothing is allowed.
         return Rights(accessor=grant.accessor)
-    return Rights(rules, default_policy, grant.accessor)
+    return Rights(rules, grant.down_policy or default_policy, grant.accessor)
 
 
 def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:

@@ -1,0 +1,43 @@
+"""`/v1/acl/bootstrap` and `/v1/acl/replication`. Neither needs a token."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.http.acl.common import AclRoutes
+from registry.http.acl.views import TokenObject, time_text, token_view
+from registry.http.api import ApiRequest
+from registry.http.operations import Refusal, rejections
+from registry.http.params import DATACENTER
+from registry.http.shapes.views import View, derived_from
+from registry.server.rpc.calls import AclBootstrapCall, AclReplicationCall
+from registry.values.acl import AclReplicationStatus
+
+routes = AclRoutes()
+
+_DONE: Final = Refusal(403, "Permission denied: ACL bootstrap no longer allowed (reset index: …)")
+
+
+class BootstrapTokenObject(TokenObject, frozen=True):
+    id: str  # the secret again, for clients of the old ACL system
+
+
+@derived_from(AclReplicationStatus, last_success_ms="LastSuccess", last_error_ms="LastError")
+class AclReplicationObject(View, frozen=True):
+    last_success_ms: str
+    last_error_ms: str
+
+
+@routes.put("/v1/acl/bootstrap", _DONE, *rejections("Invalid bootstrap reset …"))
+async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
+    """Create the first management token."""
+    token = await request.agent.backend.ask(AclBootstrapCall())
+    return BootstrapTokenObject.of(token_view(token), id=token.secret_id)
+
+
+@routes.get("/v1/acl/replication", DATACENTER)
+async def replication(request: ApiRequest) -> AclReplicationObject:
+    """Return the state of the replication from the primary datacenter."""
+    status = await request.agent.backend.ask(AclReplicationCall())
+    success, error = time_text(status.last_success_ms), time_text(status.last_error_ms)
+    return AclReplicationObject.of(status, last_success_ms=success, last_error_ms=error)

@@ -1,0 +1,109 @@
+"""The endpoints of the old ACL system, in which the id of a token is its secret."""
+
+from __future__ import annotations
+
+from typing import Final, TypedDict
+
+from registry.http.acl.common import AclRoutes, find_one
+from registry.http.api import ApiRequest, ReadResponse, index_headers
+from registry.http.bodies import UNDECODABLE, decode_json, json_body
+from registry.http.operations import Refusal, argument, rejections
+from registry.http.params import KNOWN_DATACENTER, READ
+from registry.http.reads import answer, ask, read_response
+from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, read_fields
+from registry.http.shapes.views import View
+from registry.http.targets import write
+from registry.state.acl.legacy import DestroyLegacyToken, ListLegacyTokens, SetLegacyToken
+from registry.state.acl.tokens import GetOwnToken
+from registry.values.acl import Token
+
+routes = AclRoutes()
+
+
+class LegacyTokenObject(View, frozen=True):
+    id: str
+    name: str
+    type: str
+    rules: str
+    create_index: int
+    modify_index: int
+
+
+class LegacyIdObject(TypedDict):
+    ID: str
+
+
+_SECRET: Final = argument("id", "The secret of the token.", "Missing ACL")
+_NO_ID: Final = Refusal(400, "ACL ID must be set")
+_DENIED: Final = Refusal(403, "Permission denied")
+_ANONYMOUS: Final = Refusal(403, "Permission denied: Cannot delete anonymous token")
+_FIELDS: Final = fields_of(LegacyTokenObject)
+_SET: Final = (
+    KNOWN_DATACENTER,
+    json_body(object_schema(_FIELDS), required=False),
+    *rejections("Invalid ACL …", "ACL rule compilation failed: …", "Cannot use legacy endpoint …"),
+)
+
+
+def _view(token: Token) -> LegacyTokenObject:
+    return LegacyTokenObject.of(
+        token, id=token.secret_id, name=token.description, type=token.legacy_type
+    )
+
+
+async def _command(request: ApiRequest) -> SetLegacyToken:
+    try:
+        given = read_fields(decode_json(await request.body() or b"{}"), _FIELDS, "ACL")
+    except BodyError as problem:
+        raise UNDECODABLE.error(problem) from None
+    secret, name, kind, rules = (given.get(each, "") for each in ("id", "name", "type", "rules"))
+    return SetLegacyToken(secret=secret, name=name, kind=kind or "client", rules=rules)
+
+
+@routes.put("/v1/acl/create", *_SET)
+async def create(request: ApiRequest) -> LegacyIdObject:
+    """Create a legacy token."""
+    return {"ID": await write(request, await _command(request))}
+
+
+@routes.put("/v1/acl/update", *_SET, _NO_ID)
+async def update(request: ApiRequest) -> LegacyIdObject:
+    """Replace a legacy token, or create it with this id."""
+    command = await _command(request)
+    if not command.secret:
+        raise _NO_ID.error()
+    return {"ID": await write(request, command)}
+
+
+@routes.put("/v1/acl/destroy/", _SECRET, KNOWN_DATACENTER, _ANONYMOUS)
+async def destroy(request: ApiRequest) -> bool:
+    """Delete the token with a secret."""
+    await write(request, DestroyLegacyToken(secret=_SECRET.of(request)))
+    return True
+
+
+@routes.put("/v1/acl/clone/", _SECRET, KNOWN_DATACENTER, _DENIED)
+async def clone(request: ApiRequest) -> ReadResponse[LegacyIdObject]:
+    """Create a copy of a legacy token."""
+    query = GetOwnToken(secret=_SECRET.of(request))
+    meta = await find_one(request, query, _DENIED)
+    token: Token = meta.value
+    if not token.legacy_type:
+        raise _DENIED.error(headers=index_headers(meta))
+    copy = SetLegacyToken(name=token.description, kind=token.legacy_type, rules=token.rules)
+    return read_response(request, query, meta, LegacyIdObject(ID=await write(request, copy)))
+
+
+@routes.get("/v1/acl/info/", _SECRET, *READ)
+async def info(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
+    """Return a legacy token in a list, which is empty if it does not exist."""
+    query = GetOwnToken(secret=_SECRET.of(request))
+    meta = await ask(request, query)
+    found = [_view(meta.value)] if meta.value and meta.value.legacy_type else []
+    return read_response(request, query, meta, found)
+
+
+@routes.get("/v1/acl/list", *READ)
+async def list_all(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
+    """List the legacy tokens with their secrets."""
+    return await answer(request, ListLegacyTokens(), _view)

@@ -1,0 +1,93 @@
+"""Endpoints about rules: they translate legacy rules, and check the rights of the own token."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from registry.acl.legacy import translate_rules
+from registry.acl.rights import ACCESSES, Need, Rights
+from registry.acl.rules import RULES_LENGTH_MAX
+from registry.errors import InvalidRules
+from registry.http.acl.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
+from registry.http.acl.tokens import ACCESSOR
+from registry.http.api import ApiRequest, ApiResponse, index_headers, text_response
+from registry.http.bodies import UNDECODABLE, json_body, read_json
+from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, Refusal
+from registry.http.params import READ
+from registry.http.shapes.body_readers import BodyError, many, record
+from registry.http.shapes.views import View
+from registry.state.acl.tokens import GetToken
+
+routes = AclRoutes()
+
+_QUESTIONS_MAX: Final = 64
+
+
+class AuthorizationObject(View, frozen=True, kw_only=True, omit_defaults=True):
+    resource: str
+    segment: str = ""
+    access: str
+    allow: bool
+
+
+_read_questions = many(record(AuthorizationObject, "allow"))
+
+_BAD_RULES: Final = Refusal(400, "Bad request: …")
+_NO_RULES: Final = Refusal(500, "The specified token does not have any rules set")
+_TOO_MANY: Final = Refusal(400, f"Bad request: send at most {_QUESTIONS_MAX} requests at once")
+_BAD_RESOURCE: Final = Refusal(400, 'Bad request: Invalid ACL resource requested: "…"')
+_BAD_ACCESS: Final = Refusal(400, "Bad request: Invalid access level for … resource: …")
+_RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, refusals=(_BAD_RULES, TOO_LARGE))
+
+
+@routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT)
+async def translate(request: ApiRequest) -> ApiResponse:
+    """Rewrite legacy rules in the syntax of policies."""
+    (await request.agent.rights()).validate("acl", "", "read")
+    return await _translation((await request.body(RULES_LENGTH_MAX)).decode("utf-8", "replace"))
+
+
+@routes.get("/v1/acl/rules/translate/", ACCESSOR, *READ, PLAIN_TEXT, NOT_FOUND, NO_UUID, _NO_RULES)
+async def translate_token(request: ApiRequest) -> ApiResponse:
+    """Return the rules of a legacy token in the syntax of policies."""
+    meta = await find_one(request, GetToken(accessor=ACCESSOR.of(request)))
+    if not meta.value.rules:
+        raise _NO_RULES.error(headers=index_headers(meta))
+    return await _translation(meta.value.rules)
+
+
+async def _translation(rules: str) -> ApiResponse:
+    try:
+        return text_response(await asyncio.to_thread(translate_rules, rules))
+    except InvalidRules as problem:
+        raise _BAD_RULES.error(problem) from None
+
+
+@routes.post(
+    "/v1/internal/acl/authorize",
+    json_body(_read_questions.schema),
+    _TOO_MANY,
+    _BAD_RESOURCE,
+    _BAD_ACCESS,
+)
+async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
+    """Say for each access whether the request's token allows it in the agent's datacenter."""
+    given = await read_json(request) or []
+    if isinstance(given, list) and len(given) > _QUESTIONS_MAX:
+        raise _TOO_MANY.error()
+    try:
+        questions = _read_questions(given, "Requests")
+    except BodyError as problem:
+        raise UNDECODABLE.error(problem) from None
+    rights = await request.agent.rights()
+    return [AuthorizationObject.of(each, allow=_allows(rights, each)) for each in questions]
+
+
+def _allows(rights: Rights, question: AuthorizationObject) -> bool:
+    resource, access = question.resource, question.access.lower().replace("-prefix", "-tree")
+    if resource not in ACCESSES:
+        raise _BAD_RESOURCE.error(resource)
+    if access not in ACCESSES[resource]:
+        raise _BAD_ACCESS.error(resource, question.access)
+    return rights.explain(Need(resource, question.segment, access)).allowed

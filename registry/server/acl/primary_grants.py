@@ -1,0 +1,151 @@
+"""Finds the grants of tokens on a server outside the primary datacenter.
+
+The server's own state has local tokens, and with token replication also global ones. For each other
+token the server asks the primary, and keeps the answer for a TTL. While the primary does not
+answer, `down_policy` decides:
+
+    deny            no rights
+    allow           what `default_policy = "allow"` gives without a token
+    extend-cache    the last answer, however old; no rights without one
+    async-cache     the same, and an old answer is also used while it is being renewed
+
+A server with replicated tokens needs no down policy: a token that it lacks is unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from registry.errors import Overloaded, RegistryError, Unavailable
+from registry.server.acl.settings import AclSettings
+from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of
+from registry.state.acl.tables import token_with_secret
+from registry.state.machine import StateMachine
+from registry.state.topics import ALL, Topic
+from registry.values.acl import ANONYMOUS_SECRET
+
+logger = logging.getLogger("registry.server.acl")
+
+#: Answers to keep. Unknown tokens are not kept, so that guessing cannot push out valid ones.
+KEPT_MAX: Final = 8192
+#: Tokens that may wait for the primary at once. Requests with further tokens are refused.
+ASKED_MAX: Final = 256
+#: The primary counts as down if it needs longer. An election there usually ends within this time.
+TIMEOUT_S: Final = 5.0
+
+
+class PrimaryGrants:
+    """The grants on one server. Await `refresh` before each `find`; `run` owns the lookups."""
+
+    def __init__(
+        self,
+        settings: AclSettings,
+        machine: StateMachine,
+        ask: Callable[[str], Awaitable[Grant | None]],
+        now_s: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._settings, self._reader, self._ask, self._now_s = settings, machine.reader, ask, now_s
+        #: Secret -> the primary's answer, and the time until which it is fresh.
+        self._kept: dict[str, tuple[Grant, float]] = {}
+        #: Secrets that the state has. This saves two reads in each request.
+        self._stored: set[str] = set()
+        self._asked: dict[str, asyncio.Future[RegistryError | None]] = {}
+        self._to_ask: asyncio.Queue[str] = asyncio.Queue(ASKED_MAX)
+        #: The failure of the last lookup, or None if the primary answered.
+        self._failure: Exception | None = None
+        machine.topics.listen(self._note_changes)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            while True:
+                group.create_task(self._look_up(await self._to_ask.get()))
+
+    def is_stored(self, secret: str) -> bool:
+        """Whether this server's state decides about the token."""
+        if secret not in self._stored:
+            token = token_with_secret(self._reader, secret or ANONYMOUS_SECRET)
+            # Without replication, a global token is left from earlier and may be revoked by now.
+            if token is None or not (token.local or self._settings.replicates_tokens):
+                return False
+            if len(self._stored) < KEPT_MAX:
+                self._stored.add(secret)
+        return True
+
+    def find(self, secret: str) -> Grant | None:
+        if self.is_stored(secret):
+            return grant_of(self._reader, secret)
+        if secret in self._kept:
+            return self._kept[secret][0]
+        if self._failure is None or self.is_stored(ANONYMOUS_SECRET):
+            return None
+        return Grant("", down_policy="allow" if self._settings.down_policy == "allow" else "deny")
+
+    async def refresh(self, secret: str, *, waits: bool = True) -> None:
+        """Ask the primary about a token that is not stored, unless the last answer is fresh."""
+        kept = self._kept.get(secret)
+        if (kept is not None and self._now_s() < kept[1]) or not secret.isprintable():
+            return
+        if secret not in self._asked:
+            if len(self._asked) >= ASKED_MAX:
+                if not waits:
+                    return
+                raise Overloaded("too many tokens wait for the primary datacenter; retry later")
+            self._asked[secret] = asyncio.get_running_loop().create_future()
+            self._to_ask.put_nowait(secret)
+        policy = self._settings.down_policy
+        # A silent primary must not delay each request by the time limit.
+        is_silent = policy == "extend-cache" and isinstance(self._failure, TimeoutError)
+        if kept is not None and (policy == "async-cache" or is_silent):
+            return
+        if waits and (problem := await asyncio.shield(self._asked[secret])):
+            raise problem
+
+    async def _look_up(self, secret: str) -> None:
+        refusal = None
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                self._keep(secret, await self._ask(secret))
+        except (RegistryError, TimeoutError) as problem:
+            # A client can cause an overload, so that must not bring the down policy into force.
+            if isinstance(problem, Unavailable) and not isinstance(problem, Overloaded):
+                self._failed(secret, problem)
+            elif isinstance(problem, RegistryError):
+                refusal = problem
+            else:
+                self._failed(secret, TimeoutError(f"no answer in {TIMEOUT_S:g} s"))
+        self._asked.pop(secret).set_result(refusal)
+
+    def _keep(self, secret: str, grant: Grant | None) -> None:
+        self._failure = None
+        self._kept.pop(secret, None)
+        # A local token of the primary is not valid here.
+        if grant is None or grant.local or self.is_stored(secret):
+            return
+        if len(self._kept) >= KEPT_MAX:
+            del self._kept[next(iter(self._kept))]
+        ttl_s = self._settings.ttl_with_roles_s if grant.has_roles else self._settings.ttl_s
+        self._kept[secret] = grant, self._now_s() + ttl_s
+
+    def _failed(self, secret: str, problem: Exception) -> None:
+        policy = self._settings.down_policy
+        if self._failure is None:
+            logger.warning(
+                "cannot resolve tokens in the primary datacenter: down_policy=%s error=%s",
+                policy,
+                problem,
+            )
+        self._failure = problem
+        if policy in ("allow", "deny"):
+            self._kept.pop(secret, None)
+
+    def _note_changes(self, topics: frozenset[Topic]) -> None:
+        if RIGHTS_TOPIC in topics or ALL in topics:
+            self._stored.clear()
+            if self._settings.replicates_tokens:
+                # A kept answer would bring a replicated token back after its deletion.
+                for secret in list(filter(self.is_stored, self._kept)):
+                    del self._kept[secret]

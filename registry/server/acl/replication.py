@@ -1,0 +1,173 @@
+"""Copies policies, roles and global tokens from the primary datacenter. The leader does this.
+
+A round waits with a blocking read until the primary has changed. It then compares the hashes of all
+records on both sides, and fetches those that differ. It depends on no earlier round, so a new
+leader or a restored snapshot on either side needs no special case.
+
+A policy may deny something, so a token must never be without a policy that it has in the primary.
+Therefore a round stores policies before roles before tokens, and deletes policies and roles last.
+Deleted tokens go first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.background import Pace, in_background
+from registry.errors import RegistryError, Rejected
+from registry.state.acl.replicas import (
+    AclVersion,
+    DropReplicas,
+    GetReplicas,
+    ListAclVersions,
+    ReplicaKind,
+    Replicas,
+    StoreReplicas,
+)
+from registry.state.acl.tables import content_hash
+from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
+from registry.values.acl import AclReplicationStatus
+
+logger = logging.getLogger("registry.server.acl")
+
+ReadQuery = Callable[[Query, ReadOptions], Awaitable[ReadResult]]
+#: Kind -> id -> hash.
+_Hashes = dict[ReplicaKind, dict[str, bytes]]
+
+WAIT_MS: Final = 60_000
+#: The pause after a round is at least this, and at least as long as the comparison took.
+PAUSE_S_MIN: Final = 0.1
+#: The pause after a failure doubles up to this.
+PAUSE_S_MAX: Final = 10.0
+
+#: Records in one command. Four policies of the largest size make an entry of 512 KiB.
+_BATCH_SIZES: Final[dict[ReplicaKind, int]] = {"policy": 4, "role": 32, "token": 64}
+
+
+class AclReplication:
+    """The replication into one datacenter. `status` describes it."""
+
+    def __init__(
+        self,
+        primary: str,
+        read_primary: ReadQuery,
+        read_here: ReadQuery,
+        propose: Callable[[Command], Awaitable[Any]],
+        *,
+        with_tokens: bool,
+    ) -> None:
+        self._read_primary, self._read_here, self._propose = read_primary, read_here, propose
+        self._versions = ListAclVersions(with_tokens=with_tokens)
+        self._error = ""  # the last error, which is logged once
+        self.status = AclReplicationStatus(
+            enabled=True,
+            source_datacenter=primary,
+            replication_type="tokens" if with_tokens else "policies",
+        )
+
+    async def run(self) -> None:
+        """Replicate until cancelled."""
+        index, pause_s = 0, PAUSE_S_MIN
+        self.status = replace(self.status, running=True)
+        while True:
+            try:
+                options = ReadOptions(min_index=index, wait_ms=WAIT_MS if index else 0)
+                there = await self._read_primary(self._versions, options)
+                began = time.monotonic()
+                if there.index == index or await self.copy(there.value):
+                    index = there.index
+                    self._succeeded(index)
+                pause_s = max(PAUSE_S_MIN, time.monotonic() - began)
+            except RegistryError as problem:
+                # Errors of the primary arrive here too. They must not end this server's duties.
+                self._failed(str(problem))
+                index, pause_s = 0, 2 * pause_s
+            pause_s = min(pause_s, PAUSE_S_MAX)
+            await asyncio.sleep(pause_s)
+
+    async def copy(self, versions: list[AclVersion]) -> bool:
+        """Make this datacenter equal to a listing of the primary.
+
+        Returns False if a role or token has changed since the listing. It may link a record that
+        the listing lacks, so the next round must copy it.
+        """
+        here = await self._read_here(self._versions, ReadOptions())
+        changed, deleted = await in_background(partial(_differences, here.value, versions))
+        await self._drop("token", deleted)
+        for kind in _BATCH_SIZES:
+            stored = [
+                await self._store(kind, ids, changed[kind]) for ids in _batches(kind, changed)
+            ]
+            if not all(stored):
+                return False
+        await self._drop("role", deleted)
+        await self._drop("policy", deleted)
+        return True
+
+    async def _store(
+        self, kind: ReplicaKind, ids: tuple[str, ...], hashes: dict[str, bytes]
+    ) -> bool:
+        answer = await self._read_primary(GetReplicas(kind=kind, ids=ids), ReadOptions())
+        found: Replicas = answer.value
+        listed = {hashes[each] for each in ids}
+        roles = tuple(each for each in found.roles if content_hash(each) in listed)
+        tokens = tuple(each for each in found.tokens if content_hash(each) in listed)
+        await self._write(StoreReplicas(replicas=Replicas(found.policies, roles, tokens)))
+        return len(found.policies) + len(roles) + len(tokens) == len(ids)
+
+    async def _drop(self, kind: ReplicaKind, deleted: _Hashes) -> None:
+        for ids in _batches(kind, deleted):
+            await self._write(DropReplicas(kind=kind, ids=ids))
+
+    async def _write(self, command: Command) -> None:
+        if isinstance(result := await self._propose(command), Refused):
+            raise Rejected(result.reason)
+
+    def _succeeded(self, index: int) -> None:
+        if self._error or not self.status.last_success_ms:
+            logger.info("ACL replication is up to date: index=%d", index)
+        self.status = replace(
+            self.status,
+            replicated_index=index,
+            replicated_role_index=index,
+            replicated_token_index=index if self._versions.with_tokens else 0,
+            last_success_ms=int(time.time() * 1000),
+        )
+        self._error = ""
+
+    def _failed(self, reason: str) -> None:
+        if reason != self._error:
+            logger.warning(
+                "ACL replication failed; it needs a path to the primary datacenter, and "
+                "acl.tokens.replication with acl write: error=%s",
+                reason,
+            )
+        now_ms = int(time.time() * 1000)
+        self.status = replace(self.status, last_error_ms=now_ms)
+        self._error = reason
+
+
+def _differences(
+    here: list[AclVersion], there: list[AclVersion], pace: Pace
+) -> tuple[_Hashes, _Hashes]:
+    """The records to fetch, and the records to delete."""
+    changed: _Hashes = {kind: {} for kind in _BATCH_SIZES}
+    only_here: _Hashes = {kind: {} for kind in _BATCH_SIZES}
+    for version in pace.through(here):
+        only_here[version.kind][version.id] = version.hash
+    for version in pace.through(there):
+        if only_here[version.kind].pop(version.id, None) != version.hash:
+            changed[version.kind][version.id] = version.hash
+    return changed, only_here
+
+
+def _batches(kind: ReplicaKind, hashes: _Hashes) -> Iterator[tuple[str, ...]]:
+    ids, size = tuple(hashes[kind]), _BATCH_SIZES[kind]
+    return (ids[start : start + size] for start in range(0, len(ids), size))

@@ -1,0 +1,18 @@
+"""The settings of access control on a server."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AclSettings:
+    primary: str  # the name of the primary datacenter
+    master_secret: str = field(default="", repr=False)
+    data_dir: Path | None = None
+    replicates_tokens: bool = False
+    down_policy: str = "extend-cache"
+    #: How long an answer of the primary about a token is fresh.
+    ttl_s: float = 30.0
+    ttl_with_roles_s: float = 0.0

@@ -1,0 +1,83 @@
+"""The commands and queries of legacy tokens, which have their own rules and go by their secret."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
+from registry.acl.rules import rules_error
+from registry.state.acl.setup import MANAGEMENT_LINKS
+from registry.state.acl.tables import (
+    TOKENS,
+    AclQuery,
+    GlobalCommand,
+    TokenMaker,
+    acl_index,
+    find_token,
+    remove_token,
+    save_token,
+    token_with_secret,
+)
+from registry.state.base import Listing, Refused, Transaction
+from registry.storage.store import Reader
+from registry.values.acl import ANONYMOUS_SECRET, Token
+
+
+class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=True, kw_only=True):
+    """Replace or create the legacy token with a secret, or with a new one. Returns the secret."""
+
+    secret: str = ""
+    name: str = ""
+    kind: str = "client"
+    rules: str = ""
+
+    def apply(self, tx: Transaction) -> str | Refused:
+        known = token_with_secret(tx, self.secret)
+        if known is not None and not known.legacy_type:
+            return Refused("Cannot use legacy endpoint to modify a non-legacy token")
+        if self.kind not in ("client", "management"):
+            return Refused("Invalid ACL Type")
+        if not self.secret.isprintable() or find_token(tx, self.secret):
+            return Refused("Invalid ACL ID: it must be printable, and not the accessor of a token")
+        if error := rules_error(self.rules):
+            return Refused(f"ACL rule compilation failed: {error}")
+        token = replace(
+            known or self.completed(Token(secret_id=self.secret)),
+            description=self.name,
+            legacy_type=self.kind,
+            rules=self.rules,
+            policies=MANAGEMENT_LINKS if self.kind == "management" else (),
+        )
+        return save_token(tx, token).secret_id
+
+
+class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, kw_only=True):
+    """Delete the token with a secret, if it exists. It need not be a legacy token."""
+
+    secret: str
+
+    def is_global(self, reader: Reader) -> bool:
+        token = token_with_secret(reader, self.secret)
+        return token is None or not token.local
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        if self.secret == ANONYMOUS_SECRET:
+            return Refused("Permission denied: Cannot delete anonymous token", "forbidden")
+        if token := token_with_secret(tx, self.secret):
+            remove_token(tx, token.accessor_id)
+        return None
+
+
+class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, kw_only=True):
+    """All legacy tokens. They include their secrets, so the query needs acl write."""
+
+    reads_tokens = True
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.validate("acl", "", "write")
+
+    def rows(self, reader: Reader) -> Generator[Token, None, int]:
+        yield from (token for token in TOKENS.scan(reader) if token.legacy_type)
+        return acl_index(reader)

@@ -1,0 +1,116 @@
+"""Copies of policies, roles and global tokens: what `registry.server.acl.replication` reads in the
+primary datacenter, and what it writes in its own."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Literal
+
+import msgspec
+
+from registry.acl.rights import Rights
+from registry.state.acl.tables import (
+    POLICIES,
+    ROLES,
+    RULES_INDEX,
+    TOKENS,
+    TOKENS_INDEX,
+    AclDuty,
+    AclQuery,
+    acl_index,
+    content_hash,
+    find_token,
+    remove_token,
+    save_token,
+    token_with_secret,
+)
+from registry.state.base import Listing, Transaction, max_index
+from registry.storage.store import Reader
+from registry.values.acl import AclRole, Policy, Token
+
+ReplicaKind = Literal["policy", "role", "token"]
+
+
+class AclVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One record and the hash of its content."""
+
+    kind: ReplicaKind
+    id: str
+    hash: bytes
+
+
+class Replicas(msgspec.Struct, frozen=True, omit_defaults=True):
+    policies: tuple[Policy, ...] = ()
+    roles: tuple[AclRole, ...] = ()
+    tokens: tuple[Token, ...] = ()
+
+
+class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_only=True):
+    """The versions of all policies and roles, and with acl write also of global tokens."""
+
+    with_tokens: bool = False
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.validate("acl", "", "write" if self.with_tokens else "read")
+
+    def rows(self, reader: Reader) -> Generator[AclVersion, None, int]:
+        for policy in POLICIES.scan(reader):
+            yield AclVersion("policy", policy.id, content_hash(policy))
+        for role in ROLES.scan(reader):
+            yield AclVersion("role", role.id, content_hash(role))
+        if not self.with_tokens:
+            return max_index(reader, RULES_INDEX)
+        for token in TOKENS.scan(reader):
+            if not token.local:
+                yield AclVersion("token", token.accessor_id, content_hash(token))
+        return max_index(reader, RULES_INDEX, TOKENS_INDEX)
+
+
+class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
+    """The records with these ids that exist. Tokens have their secrets and need acl write."""
+
+    kind: ReplicaKind
+    ids: tuple[str, ...]
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.validate("acl", "", "write" if self.kind == "token" else "read")
+
+    def run(self, reader: Reader) -> tuple[int, Replicas]:
+        index, ids = acl_index(reader), dict.fromkeys(self.ids)
+        if self.kind == "policy":
+            policies = (POLICIES.get(reader, each) for each in ids)
+            return index, Replicas(policies=tuple(filter(None, policies)))
+        if self.kind == "role":
+            roles = (ROLES.get(reader, each) for each in ids)
+            return index, Replicas(roles=tuple(filter(None, roles)))
+        tokens = (find_token(reader, each) for each in ids)
+        return index, Replicas(tokens=tuple(each for each in tokens if each and not each.local))
+
+
+class StoreReplicas(AclDuty, tag="acl-replicas-store", frozen=True, kw_only=True):
+    """Store records that the primary datacenter has validated."""
+
+    replicas: Replicas
+
+    def apply(self, tx: Transaction) -> None:
+        for policy in self.replicas.policies:
+            POLICIES.save(tx, policy)
+        for role in self.replicas.roles:
+            ROLES.save(tx, role)
+        for token in self.replicas.tokens:
+            other = token_with_secret(tx, token.secret_id)
+            if other is not None and other.accessor_id != token.accessor_id:
+                remove_token(tx, other.accessor_id)  # a secret belongs to one token
+            save_token(tx, token)
+
+
+class DropReplicas(AclDuty, tag="acl-replicas-drop", frozen=True, kw_only=True):
+    """Delete records that the primary datacenter does not have."""
+
+    kind: ReplicaKind
+    ids: tuple[str, ...]
+
+    def apply(self, tx: Transaction) -> None:
+        remove = {"policy": POLICIES.remove, "role": ROLES.remove, "token": remove_token}[self.kind]
+        for each in self.ids:
+            remove(tx, each)
