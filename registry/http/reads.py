@@ -17,9 +17,10 @@ from registry.http.api import (
     index_headers,
 )
 from registry.http.errors import to_error
-from registry.http.filter import Predicate, compile_filter, prepare_parser
+from registry.http.filter import compile_filter
 from registry.http.long_answers import list_response
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
+from registry.server.reading.filters import Predicate, prepare_parser
 from registry.state.base import Query, ReadResult, Refused
 from registry.state.pages import Pages
 

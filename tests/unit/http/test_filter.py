@@ -10,13 +10,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from registry.http.api import HttpError
-from registry.http.filter import (
-    DEPTH_MAX,
-    LENGTH_MAX,
-    TOO_LARGE,
-    compile_filter,
-)
+from registry.http.filter import TOO_LARGE, compile_filter
 from registry.http.shapes.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
+from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
 
 PREFIX = "Failed to create boolean expression evaluator: "
 

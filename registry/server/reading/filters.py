@@ -1,0 +1,327 @@
+"""The expressions of `?filter=` and of binding rules (compatibility.md, section 1.12).
+
+    Service.Port == 80 and (Node.Meta.os == linux or "v1" in Service.Tags) and not Checks is empty
+
+`filter.lark` has the grammar. An expression is compiled to a function that takes an item as plain
+data with the API's field names and returns a boolean. The fields and their types follow from the
+type of the items. Compiling raises an error if an operator or a value does not fit the type of the
+field, even if no item has that field.
+
+A selector that passes through a list of objects matches if any of them matches. If a map lacks the
+key, `==`, `in` and `is not empty` are false, and all others are true, even `matches`, as in Consul.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache, lru_cache
+from importlib.resources import files
+from typing import TYPE_CHECKING, Annotated, Any, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from registry.goflags import BOOLEANS
+from registry.state.mesh.settings import SETTINGS
+from registry.state.regexp import PatternError, compile_pattern
+from registry.values.quote import quote
+
+if TYPE_CHECKING:
+    from lark import Lark, Tree
+
+Predicate = Callable[[Any], bool]
+
+#: Longest expression in characters, and deepest nesting of `not` and parentheses.
+LENGTH_MAX, DEPTH_MAX = 8192, 64
+
+_TOO_DEEP = f"nested deeper than {DEPTH_MAX}"
+
+
+class InvalidFilter(ValueError):
+    """The expression cannot be compiled. The message has the reason."""
+
+
+class FilterTooLarge(InvalidFilter):
+    """The expression exceeds `LENGTH_MAX` or `DEPTH_MAX`."""
+
+
+class ListOf(msgspec.Struct, frozen=True):
+    """A list of objects."""
+
+    item: Mapping[str, Any]
+
+
+class MapOf(msgspec.Struct, frozen=True):
+    """A map from text to values of one kind."""
+
+    item: Any
+
+
+#: Type of a field: `str`, `int`, `bool` or `list` (of texts), the fields of an object, a list or a
+#: map.
+FilterField = type | Mapping[str, Any] | ListOf | MapOf
+Selectors = Mapping[str, FilterField]
+
+#: Fields of items that an expression cannot select, like all untyped ones.
+_UNSELECTABLE = {"CreateIndex", "ModifyIndex", "ContentHash", "Ports", "ServicePorts"}
+
+
+@cache
+def selectors_of(kind: type) -> Selectors:
+    """Return the fields that an expression can select in items of a type."""
+    hints = get_type_hints(kind, include_extras=True)
+    names = getattr(kind, "__struct_encode_fields__", hints)
+    return _selectable(zip(names, map(_field_of, hints.values()), strict=True))
+
+
+def _selectable(fields: Iterable[tuple[str, FilterField | None]]) -> Selectors:
+    return {name: field for name, field in fields if field and name not in _UNSELECTABLE}
+
+
+def _field_of(hint: Any) -> FilterField | None:
+    """Return the type of a field with this annotation, or None if it is untyped."""
+    if hint in (str, int, bool, Any):
+        return None if hint is Any else hint
+    origin, parts = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        return _setting_of(parts[1])
+    if origin is dict:
+        return _map_of(_field_of(parts[1]))
+    if origin in (list, tuple):
+        return _list_of(_field_of(parts[0]))
+    return _field_of(parts[0]) if parts else selectors_of(hint)  # `X | None` is X
+
+
+def _setting_of(kind: str) -> FilterField | None:
+    """Return the type of a mesh setting."""
+    if kind not in SETTINGS:
+        return {"text": str, "int": int, "bool": bool}.get(kind)
+    return _selectable(
+        (each.name, each.as_type(_setting_of, _list_of, _map_of)) for each in SETTINGS[kind]
+    )
+
+
+def _list_of(item: FilterField | None) -> FilterField | None:
+    return list if item is str else ListOf(item) if isinstance(item, Mapping) else None
+
+
+def _map_of(item: FilterField | None) -> FilterField | None:
+    return MapOf(item) if item else None
+
+
+#: Parentheses, and quoted text, in which parentheses do not count.
+_NESTING = re.compile(r'"[^"]*"|`[^`]*`|[()]')
+
+
+def _validate_size(expression: str) -> None:
+    """Raise `FilterTooLarge` for an expression that would keep the parser busy."""
+    if len(expression) > LENGTH_MAX:
+        raise FilterTooLarge(f"longer than {LENGTH_MAX} characters")
+    depth = 0
+    for found in _NESTING.finditer(expression):
+        depth += {"(": 1, ")": -1}.get(found[0], 0)
+        if depth > DEPTH_MAX:
+            raise FilterTooLarge(_TOO_DEEP)
+
+
+@lru_cache(maxsize=256)
+def _parsed(expression: str) -> Tree[Any]:
+    _validate_size(expression)
+    from lark.exceptions import LarkError
+
+    try:
+        return _parser().parse(expression.strip(" \t\r\n"))
+    except LarkError as problem:
+        raise InvalidFilter(_syntax_error(problem)) from None
+
+
+def _syntax_error(problem: Any) -> str:
+    """Return line, column and offset of a syntax error."""
+    line, column = getattr(problem, "line", -1), getattr(problem, "column", -1)
+    position = getattr(problem, "pos_in_stream", None)
+    if position is None or line is None or line < 0:
+        return "unexpected end of the expression"
+    return f"{line}:{column} ({position}): no match found"
+
+
+@cache
+def _parser() -> Lark:
+    """Create the parser when the first filter arrives: most agents never need it."""
+    from lark import Lark
+
+    grammar = files(__package__).joinpath("filter.lark").read_text("utf-8")
+    return Lark(grammar, parser="lalr", maybe_placeholders=False)
+
+
+async def prepare_parser() -> None:
+    """Create the parser in a thread if it does not exist yet: this takes 60 ms."""
+    if not _parser.cache_info().currsize:
+        await asyncio.to_thread(_parser)
+
+
+def compile_expression(expression: str, kind: type, *, strict: bool = False) -> Predicate:
+    """Compile an expression to a function of an item of this type, given as plain data.
+
+    An empty expression matches every item. With `strict`, `matches` is false for a key that a map
+    lacks. Raises `InvalidFilter`.
+    """
+    if not expression:
+        return lambda item: True
+    return _compile(_parsed(expression), selectors_of(kind), DEPTH_MAX, strict)
+
+
+def _compile(tree: Tree[Any], selectors: Selectors, depth: int, strict: bool) -> Predicate:
+    if depth < 0:
+        raise FilterTooLarge(_TOO_DEEP)
+    kind = str(tree.data)
+    if kind in ("or_expression", "and_expression"):
+        parts = [_compile(child, selectors, depth - 1, strict) for child in tree.children]
+        decide = any if kind == "or_expression" else all
+        return lambda item: decide(part(item) for part in parts)
+    if kind == "negation":
+        inner = _compile(tree.children[0], selectors, depth - 1, strict)
+        return lambda item: not inner(item)
+    return _compile_match(tree, selectors, strict)
+
+
+def _compile_match(tree: Any, selectors: Selectors, strict: bool) -> Predicate:
+    children = reversed(tree.children) if tree.data == "membership" else tree.children
+    selector, token, *value = children
+    # "x contains v" is the same as "v in x", and errors name the latter.
+    operator = token.type.replace("CONTAINS", "IN")
+    form, negated = operator.replace("NOT_", ""), "NOT_" in operator
+    path = tuple(map(_text, selector.children))
+    field = _resolve(path, selectors)
+    if form not in _FORMS.get(field if isinstance(field, type) else type(field), ()):
+        shown = operator.replace("_", " ").title()
+        raise InvalidFilter(f'Invalid match operator "{shown}" for selector {_quoted(path)}')
+    test = _test(form, field, _text(value[0]) if value else "", _quoted(path))
+    holds = (lambda found: not test(found)) if negated else test
+    needs_key = operator in ("EQUAL", "IN", "IS_NOT_EMPTY") or (strict and operator == "MATCHES")
+    return _at_path(path, selectors, holds, missing=not needs_key)
+
+
+def _quoted(path: tuple[str, ...]) -> str:
+    return quote(".".join(path))
+
+
+def _text(node: Any) -> str:
+    """Return the text of a value or of a part of a selector. Raises `InvalidFilter`."""
+    if not isinstance(node, str):  # a value without quotes is parsed like a selector
+        return ".".join(map(_text, node.children))
+    if node.startswith('"'):
+        if "\n" in node:
+            raise InvalidFilter(INVALID_TEXT)
+        return _ESCAPE.sub(_character, node[1:-1])
+    return node[1:-1] if node.startswith("`") else node.removeprefix(".")
+
+
+INVALID_TEXT = "invalid syntax"
+
+_LETTERS = dict(zip('abfnrtv\\"', '\a\b\f\n\r\t\v\\"', strict=True))
+#: A backslash with a letter, a hexadecimal or octal code point, or something else.
+_ESCAPE = re.compile(
+    r"""\\(?: ([abfnrtv\\"]) | x([0-9a-fA-F]{2}) | u([0-9a-fA-F]{4}) | U([0-9a-fA-F]{8})
+        | ([0-3][0-7]{2}) | )""",
+    re.VERBOSE,
+)
+
+
+def _character(escape: re.Match[str]) -> str:
+    letter, *hexadecimal, octal = escape.groups()
+    if letter:
+        return _LETTERS[letter]
+    digits = next(filter(None, hexadecimal), "")
+    number = int(digits, 16) if digits else int(octal, 8) if octal else -1
+    if not 0 <= number < 0x110000 or 0xD800 <= number < 0xE000:
+        raise InvalidFilter(INVALID_TEXT)
+    return chr(number)
+
+
+def _resolve(path: tuple[str, ...], selectors: Selectors) -> FilterField:
+    """Return the type of the selected field. Raise `InvalidFilter` if it does not exist."""
+    field: Any = selectors
+    for at, part in enumerate(path):
+        if isinstance(field, ListOf):
+            field = field.item
+        if isinstance(field, MapOf):
+            field = field.item
+        elif isinstance(field, Mapping) and part in field:
+            field = field[part]
+        else:
+            raise InvalidFilter(f"Selector {_quoted(path[: at + 1])} is not valid")
+    found: FilterField = field
+    return found
+
+
+#: Type of a field -> the operators that it supports, each also in its negated form.
+_FORMS: dict[type, tuple[str, ...]] = {
+    str: ("EQUAL", "IN", "MATCHES"),
+    int: ("EQUAL",),
+    bool: ("EQUAL",),
+    list: ("IN", "IS_EMPTY"),
+    MapOf: ("IN", "IS_EMPTY"),
+    ListOf: ("IS_EMPTY",),
+}
+
+
+def _test(form: str, field: FilterField, value: str, selector: str) -> Predicate:
+    """Return the test for a field's value. `selector` is already quoted."""
+    if form == "IS_EMPTY":
+        return lambda found: not found
+    if form == "IN":
+        return lambda found: value in found
+    if form == "MATCHES":
+        try:
+            return compile_pattern(value).found_in
+        except PatternError as problem:
+            raise InvalidFilter(
+                f"Failed to compile regular expression {quote(value)}: "
+                f"error parsing regexp: {problem}"
+            ) from None
+    wanted = _coerced(field, value, selector)
+    return lambda found: bool(found == wanted)
+
+
+def _coerced(field: FilterField, value: str, selector: str) -> str | int | bool:
+    if field is str:
+        return value
+    result = BOOLEANS.get(value) if field is bool else _number(value)
+    if result is None:
+        parser = "ParseBool" if field is bool else "ParseInt"
+        raise InvalidFilter(
+            f"Failed to coerce value {quote(value)} for selector {selector}: "
+            f"strconv.{parser}: parsing {quote(value)}: invalid syntax"
+        )
+    return result
+
+
+def _number(text: str) -> int | None:
+    """Parse a 64-bit integer, decimal or with prefix 0x, 0o, 0b or 0 (octal), or return None."""
+    sign, digits = (-1, text[1:]) if text.startswith("-") else (1, text.removeprefix("+"))
+    if not digits.isascii() or not digits[:1].isdigit() or len(digits) > 64:
+        return None
+    octal = len(digits) > 1 and digits[0] == "0" and digits[1:].isdigit()
+    try:
+        number = sign * (int(digits, 8) if octal else int(digits, 0))
+    except ValueError:
+        return None
+    return number if -(1 << 63) <= number < 1 << 63 else None
+
+
+def _at_path(path: tuple[str, ...], field: Any, test: Predicate, missing: bool) -> Predicate:
+    """Apply `test` to the value at `path`. The result is `missing` if a map lacks the key."""
+    if not path:
+        # A field that is omitted in an object has the empty value of its type.
+        empty = field() if isinstance(field, type) else {}
+        return lambda found: test(empty if found is None else found)
+    if isinstance(field, ListOf):
+        inner = _at_path(path, field.item, test, missing)
+        return lambda items: any(map(inner, items or ()))
+    part = path[0]
+    if isinstance(field, MapOf):
+        below = _at_path(path[1:], field.item, test, missing)
+        return lambda found: below(found[part]) if part in (found or ()) else missing
+    below = _at_path(path[1:], field[part], test, missing)
+    return lambda found: below((found or {}).get(part))
