@@ -12,6 +12,7 @@ from registry.hooks import (
     CheckType,
     DefinitionSource,
     KeyService,
+    LoginType,
     StorageEngine,
     WatchHandler,
     hookimpl,
@@ -56,6 +57,14 @@ def registry_key_services() -> list[KeyService]:
     from registry.server.secrets.key_file import unwrap, wrap
 
     return [KeyService(name="file", wrap=wrap, unwrap=unwrap)]
+
+
+@hookimpl
+def registry_login_types() -> list[LoginType]:
+    from registry.server.login.jwt_type import JwtLogin
+
+    jwt = JwtLogin()
+    return [LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify)]
 
 
 def _open_rocks(directory: Path) -> Store:

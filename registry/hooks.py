@@ -426,6 +426,36 @@ class AuthMethod(msgspec.Struct, frozen=True, kw_only=True):
     required: bool = False
 
 
+class LoginRefused(Exception):
+    """Raised by a login type for a bearer token that is not valid. The client, which is anonymous,
+    receives the text."""
+
+
+class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
+    """The verified facts about a login. Binding rules use them as `value.NAME` and `list.NAME`."""
+
+    values: dict[str, str] = {}
+    lists: dict[str, list[str]] = {}
+
+
+class LoginType(msgspec.Struct, frozen=True, kw_only=True):
+    """A `Type` for `/v1/acl/auth-method`: verifies the bearer tokens of `/v1/acl/login`.
+
+    A login gives an ACL token, and so rights. An `AuthMethod` gives no rights: it only names the
+    client of each request.
+
+    `value_names` receives the `Config` of an auth method, and returns a list of the names that
+    `LoginClaims.values` can have. It raises `ValueError` with one sentence if the `Config` is
+    invalid. `verify` receives the `Config` and a bearer token. It returns `LoginClaims` or raises
+    `LoginRefused`. Each may be async, or block, for 10 seconds at most. While the plugin fails,
+    logins are refused.
+    """
+
+    name: str
+    value_names: Callable[[Mapping[str, Any]], Any]
+    verify: Callable[[Mapping[str, Any], str], Any]
+
+
 def _all_rights() -> Rights:
     from registry.acl.rights import ALL_RIGHTS  # late: the command line does not need it
 
@@ -770,6 +800,17 @@ def registry_auth_methods() -> Iterable[AuthMethod]:
     request, in the order of loading and before any middleware. An agent authenticates writes only
     if it has the plugin itself. The functions run where those of middleware do. If the hook raises,
     this plugin's methods are not available. Since 0.2.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_login_types() -> Iterable[LoginType]:
+    """Return types of the auth methods that exchange bearer tokens for ACL tokens.
+
+    Called once at start, on servers with access control. The functions run on the leader, so the
+    plugin must be on every server: on the plugin's own event loop if they are async, otherwise in a
+    worker thread. If the hook raises, logins with this plugin's types are refused. Since 0.2.
     """
     raise NotImplementedError
 

@@ -193,6 +193,8 @@ class ServerRole(AgentRole):
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(sinks=plugins.change_sinks(), validators=plugins.kv_validators())
+        if self.server.logins is not None:
+            self.server.logins.types = plugins.login_types()
         self._renew_sealer()
 
     def configure(self, agent: AgentFacade) -> None:
@@ -323,6 +325,9 @@ def _make_server(
         gate=_gate(config, machine),
     )
     if server.gate is not None:
+        from registry.server.login.logins import Logins
+
+        server.logins = Logins(server, plugins.login_types())
         _add_acl_duties(server, server.gate, config, data_dir)
     return server
 

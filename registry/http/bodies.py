@@ -49,7 +49,8 @@ def _decode_leniently(body: bytes, invalid: Refusal) -> Any:
         text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
         value, _ = _LENIENT.raw_decode(text)
     except (ValueError, RecursionError) as problem:
-        raise invalid.error(problem) from None
+        is_cut = isinstance(problem, json.JSONDecodeError) and problem.pos == len(text)
+        raise invalid.error("unexpected EOF" if is_cut else problem) from None
     return _without_surrogates(value) if b"\\u" in body else value
 
 

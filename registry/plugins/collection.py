@@ -338,6 +338,9 @@ class Plugins:
     def auth_methods(self) -> list[hooks.AuthMethod]:
         return self._collect(hooks.AuthMethod)
 
+    def login_types(self) -> list[hooks.LoginType]:
+        return self._collect(hooks.LoginType)
+
     def ui_panels(self) -> list[guards.GuardedPanel]:
         """The UI panels of all plugins. Slugs must be unique only within one plugin."""
         return cast("list[guards.GuardedPanel]", self._collect(hooks.UiPanel))

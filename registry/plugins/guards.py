@@ -38,6 +38,7 @@ from registry.hooks import (
     Identity,
     KeyService,
     KvValidator,
+    LoginType,
     MetricsSink,
     PanelRequest,
     PlaceLost,
@@ -48,6 +49,7 @@ from registry.hooks import (
     WriteRefused,
 )
 from registry.plugins.fields import answer_error, field_error
+from registry.plugins.login_guard import guard_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_guards import guard_key_service, without_error_text
 
@@ -453,6 +455,7 @@ RULES: dict[type, HookRule] = {
     HttpRoute: HookRule("registry_http_routes", guard_route, "{item.method} {item.pattern}"),
     HttpMiddleware: HookRule("registry_http_middleware", guard_middleware),
     AuthMethod: HookRule("registry_auth_methods", guard_auth),
+    LoginType: HookRule("registry_login_types", guard_login_type),
     UiPanel: HookRule("registry_ui_panels", guard_panel, "{plugin}/{item.slug}"),
     DnsFilter: HookRule("registry_dns_filters", guard_dns_filter),
     CliCommand: HookRule("registry_cli_commands", guard_command),

@@ -115,6 +115,12 @@ async def _confirm_leadership(server: Server) -> bool:
     return True
 
 
+async def login(server: Server, call: calls.LoginCall) -> Token:
+    if server.logins is None:
+        raise Rejected("ACL support disabled")
+    return await server.logins.login(call)
+
+
 async def is_leaving(server: Server, call: calls.LeavingCall) -> bool:
     return server.is_leaving and call.server_id == server.driver.server_id
 
@@ -172,6 +178,7 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.AclBootstrapCall: bootstrap_acl,
     calls.AclReplicationCall: acl_replication,
     calls.DumpCall: open_dump,
+    calls.LoginCall: login,
     calls.PeersCall: peers,
     calls.RelayCall: relay,
     calls.LeavingCall: is_leaving,

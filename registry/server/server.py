@@ -75,6 +75,7 @@ from registry.values.members import Member
 
 if TYPE_CHECKING:
     from registry.server.acl.secondary import SecondaryAcl
+    from registry.server.login.logins import Logins
 
 logger = logging.getLogger("registry.server")
 
@@ -124,6 +125,7 @@ class Server:
         self.network = network
         #: None while access control is off.
         self.gate = gate
+        self.logins: Logins | None = None
         #: Set if access control is on, and another datacenter is the primary.
         self.secondary: SecondaryAcl | None = None
         self._other_gates = OtherGates(settings.facts.node_name, machine.reader)
@@ -298,6 +300,8 @@ class Server:
             if needs != self._level_found:
                 validate_level(command.level, needs[1].servers, self.server_members())
                 self._level_found = needs
+            if self.logins is not None:
+                command = await self.logins.prepared(command)
         if isinstance(command, RESTORE_COMMANDS):
             if not self.driver.is_leader:
                 raise NotLeader(self.driver.leader_id)

@@ -35,7 +35,7 @@ from registry.state import (
     txn,
 )
 from registry.state.access import rechecked
-from registry.state.acl import grants, legacy, policies, replicas, setup, tokens
+from registry.state.acl import grants, legacy, login, policies, replicas, setup, tokens
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import old_commands, restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
@@ -87,6 +87,7 @@ FAMILIES: Final = (
     sinks,
     times,
     grants,
+    login,
     policies,
     tokens,
     setup,

@@ -11,18 +11,23 @@ from typing import Any, Final
 
 _MESH: Final = "the service mesh is not part of this registry"
 _PEERING: Final = "cluster peering is not part of this registry"
+_TEMPLATES: Final = "templated policies are not part of this registry"
 
 #: Why a field is rejected, by its name in lower case without underscores.
 _REASONS: Final[Mapping[str, str]] = {
     "ai": "descriptions of AI services are not part of this registry",
+    "bindvars": _TEMPLATES,
     "exposedport": _MESH,
     "locality": "routing by locality is not part of this registry",
     "namespace": "Namespaces are a Consul Enterprise feature",
+    "namespacerules": "Namespaces are a Consul Enterprise feature",
     "partition": "Partitions are a Consul Enterprise feature",
     "peer": _PEERING,
     "peername": _PEERING,
     "samenessgroup": "Sameness groups are a Consul Enterprise feature",
     "socketpath": _MESH,
+    "templatedpolicies": _TEMPLATES,
+    "tokennameformat": "names of tokens are not part of this registry",
 }
 
 

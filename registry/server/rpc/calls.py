@@ -282,6 +282,23 @@ class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
     authorize = needs("operator", "read")
 
 
+class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
+    """Makes the leader verify a bearer token. The answer is a new ACL token."""
+
+    method = "login"
+    repeatable = False
+    takes_s = 10.0  # the time limit of a login type
+    authorize = any_token
+    ignores_token = True
+
+    auth_method: str = ""
+    bearer_token: str = ""
+    meta: dict[str, str] = {}
+
+    def __repr__(self) -> str:
+        return f"LoginCall(auth_method={self.auth_method!r})"  # keeps the bearer token out of logs
+
+
 class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):
     """Asks a server whether it belongs to a cluster, and to which.
 

@@ -3,6 +3,7 @@
     acl-tokens     accessor -> Token
     acl-secrets    SHA-256 of the secret -> accessor
     acl-expiry     time, accessor -> accessor
+    acl-logins     auth method, locality, accessor -> accessor
     acl-policies   id -> Policy       acl-policies-names   name -> id
     acl-roles      id -> AclRole      acl-roles-names      name -> id
 
@@ -151,6 +152,7 @@ ROLES: Final = NamedTable("acl-roles", AclRole, "role")
 TOKENS: Final = Table("acl-tokens", Token)
 _SECRETS: Final = Table("acl-secrets", _Pointer)
 _EXPIRY: Final = Table("acl-expiry", _Pointer)
+LOGINS: Final = Table("acl-logins", _Pointer)
 # A restore finds the tables among the names of this module.
 _POLICY_NAMES, _ROLE_NAMES = POLICIES.names, ROLES.names
 
@@ -182,6 +184,8 @@ def save_token(tx: Transaction, token: Token) -> Token:
     _SECRETS.put(tx, pointer, _secret_key(token.secret_id))
     if token.expires_ms:
         _EXPIRY.put(tx, pointer, *_expiry_key(token))
+    if token.auth_method:
+        LOGINS.put(tx, pointer, *login_key(token.auth_method, local=token.local), pointer.id)
     tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
     return token
 
@@ -194,6 +198,8 @@ def remove_token(tx: Transaction, accessor: str) -> Token | None:
         _SECRETS.delete(tx, _secret_key(token.secret_id))
         if token.expires_ms:
             _EXPIRY.delete(tx, *_expiry_key(token))
+        if token.auth_method:
+            LOGINS.delete(tx, *login_key(token.auth_method, local=token.local), accessor.lower())
         tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
     return token
 
@@ -207,6 +213,10 @@ def content_hash(record: Token | Policy | AclRole) -> bytes:
     """A hash of a record that is the same in each datacenter. It covers a token's secret."""
     content = replace(record, create_index=0, modify_index=0)
     return hashlib.sha256(msgspec.msgpack.encode(content)).digest()
+
+
+def login_key(auth_method: str, *, local: bool) -> tuple[str, ...]:
+    return auth_method.lower(), "local" if local else "global"
 
 
 def _secret_key(secret: str) -> str:

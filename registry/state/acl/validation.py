@@ -15,7 +15,7 @@ from registry.values.uuids import loose_uuid_error
 
 _Holder = TypeVar("_Holder", Token, AclRole)
 
-_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
+NAME_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
 
 
@@ -35,7 +35,7 @@ def naming_error(
         not re.fullmatch(r"[A-Za-z0-9_-]+", record.name)
         or len(record.name) > _NAME_LENGTH_MAX[noun]
     ):
-        return f"Invalid {title}: invalid Name. {_CHARACTERS}"
+        return f"Invalid {title}: invalid Name. {NAME_CHARACTERS}"
     if not is_new and table.get(reader, record.id) is None:
         return f"cannot find {noun} {record.id}"
     other = table.named(reader, record.name)
@@ -66,13 +66,13 @@ def identities_error(holder: Token | AclRole) -> str | None:
         if service.datacenters and isinstance(holder, Token) and holder.local:
             return f"{subject} cannot specify a list of datacenters on a local token"
         if not is_identity_name(service.service_name):
-            return f"{subject} has an invalid name. {_CHARACTERS}"
+            return f"{subject} has an invalid name. {NAME_CHARACTERS}"
     for node in holder.node_identities:
         if not node.node_name or not node.datacenter:
             field = "datacenter" if node.node_name else "node name"
             return f"Node identity is missing the {field} field on this {noun}"
         if not is_identity_name(node.node_name):
-            return f"Node identity has an invalid name. {_CHARACTERS}"
+            return f"Node identity has an invalid name. {NAME_CHARACTERS}"
     return None
 
 

@@ -49,6 +49,10 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
         {"method": "GET", "pattern": "/v1/x", "handler": _nothing},
     ),
     "registry_http_middleware": ("HttpMiddleware", {"name": "x"}),
+    "registry_login_types": (
+        "LoginType",
+        {"name": "x", "value_names": _nothing, "verify": _nothing},
+    ),
     "registry_auth_methods": ("AuthMethod", {"name": "x", "authenticate": _nothing}),
     "registry_ui_panels": ("UiPanel", {"slug": "x", "title": "x", "render": _nothing}),
     "registry_dns_filters": ("DnsFilter", {"name": "x", "filter": _nothing}),

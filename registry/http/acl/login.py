@@ -1,0 +1,206 @@
+"""`/v1/acl/auth-method`, `/v1/acl/binding-rule`, and login and logout."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
+from registry.http.acl.views import TokenObject, token_view
+from registry.http.api import ApiRequest, Part, ReadResponse
+from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.params import DATACENTER, READ
+from registry.http.reads import answer
+from registry.http.shapes.body_readers import (
+    BodyError,
+    anything,
+    fields_of,
+    mapping,
+    read_body,
+    reader,
+)
+from registry.http.shapes.views import View, derived_from
+from registry.http.targets import write
+from registry.server.rpc.calls import LoginCall
+from registry.state.acl.login import (
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    GetAuthMethod,
+    GetBindingRule,
+    ListAuthMethods,
+    ListBindingRules,
+    Logout,
+    SetAuthMethod,
+    SetBindingRule,
+)
+from registry.state.acl.tokens import GetOwnToken
+from registry.state.base import ReadOptions
+from registry.values.durations import format_duration
+from registry.values.login import AclAuthMethod, BindingRule
+
+routes = AclRoutes()
+
+
+@derived_from(AclAuthMethod, "max_token_ttl_ns", "token_locality", "config")
+class ListedAuthMethodObject(View, frozen=True):
+    display_name: str | UnsetType
+    description: str | UnsetType
+
+
+@derived_from(AclAuthMethod)
+class AuthMethodObject(View, frozen=True):
+    display_name: str | UnsetType
+    description: str | UnsetType
+    max_token_ttl_ns: str | UnsetType
+    token_locality: str | UnsetType
+    config: dict[str, Any]
+
+
+@derived_from(BindingRule)
+class BindingRuleObject(View, frozen=True):
+    pass
+
+
+def _labels(method: AclAuthMethod) -> dict[str, Any]:
+    return {name: getattr(method, name) or UNSET for name in ("display_name", "description")}
+
+
+def _listed_method_view(method: AclAuthMethod) -> ListedAuthMethodObject:
+    return ListedAuthMethodObject.of(method, **_labels(method))
+
+
+def _method_view(method: AclAuthMethod) -> AuthMethodObject:
+    ttl_ns = method.max_token_ttl_ns
+    return AuthMethodObject.of(
+        method,
+        **_labels(method),
+        max_token_ttl_ns=format_duration(ttl_ns) if ttl_ns else UNSET,
+        token_locality=method.token_locality or UNSET,
+        config=msgspec.json.decode(method.config),
+    )
+
+
+@reader(type="object")
+def _config_text(value: Any, path: str) -> str:
+    try:
+        return msgspec.json.encode(mapping(anything)(value, path), order="sorted").decode()
+    except RecursionError:
+        raise BodyError(f"{path} is nested too deeply") from None
+
+
+_NAME: Final = argument("name", "The method's name.", "Bad request: Missing auth method name")
+_RULE_ID: Final = argument("id", "The id of the rule.", "Bad request: Missing binding rule ID")
+_BY_METHOD: Final = Parameter("authmethod", "List only the rules of this auth method.")
+
+_BAD_METHOD: Final = Refusal(400, "Bad request: AuthMethod decoding failed: …")
+_BAD_RULE: Final = Refusal(400, "Bad request: BindingRule decoding failed: …")
+_BAD_LOGIN: Final = Refusal(400, "Bad request: Failed to decode request body: …")
+_MISMATCH: Final = Refusal(400, "Bad request: … in URL and payload do not match")
+_MISSING: Final = Refusal(404)
+_DENIED: Final = Refusal(403, "Permission denied")
+
+_METHOD_FIELDS: Final = fields_of(AclAuthMethod, config=_config_text)
+_RULE_FIELDS: Final = fields_of(BindingRule)
+_LOGIN_FIELDS: Final = fields_of(LoginCall, "hop")
+
+_SET: Final[tuple[Part, ...]] = (DATACENTER, _MISMATCH, *rejections("Invalid …", "… is immutable"))
+_SET_METHOD: Final[tuple[Part, ...]] = (
+    *_SET,
+    object_body(_METHOD_FIELDS, _BAD_METHOD),
+    *rejections("MaxTokenTTL …", "Local tokens are disabled…"),
+)
+_SET_RULE: Final[tuple[Part, ...]] = (
+    *_SET,
+    object_body(_RULE_FIELDS, _BAD_RULE),
+    *rejections("cannot find …", "invalid Binding Rule: Selector is invalid: …"),
+)
+
+
+@routes.put("/v1/acl/auth-method", *_SET_METHOD, summary="Create an auth method")
+@routes.put("/v1/acl/auth-method/", _NAME, *_SET_METHOD)
+async def set_auth_method(request: ApiRequest) -> AuthMethodObject:
+    """Create or replace an auth method."""
+    given = await read_body(request, _METHOD_FIELDS, "ACLAuthMethod", _BAD_METHOD)
+    if name := _NAME.text_of(request):
+        if given.get("name", "") not in ("", name):
+            raise _MISMATCH.error("AuthMethod Name")
+        given["name"] = name
+    return _method_view(await write(request, SetAuthMethod(method=AclAuthMethod(**given))))
+
+
+@routes.get("/v1/acl/auth-method/", _NAME, *READ, _MISSING)
+async def get_auth_method(request: ApiRequest) -> ReadResponse[AuthMethodObject]:
+    """Return an auth method."""
+    return await answer_one(request, GetAuthMethod(name=_NAME.of(request)), _method_view, _MISSING)
+
+
+@routes.get("/v1/acl/auth-methods", *READ)
+async def list_auth_methods(request: ApiRequest) -> ReadResponse[list[ListedAuthMethodObject]]:
+    """List the auth methods, without their configuration."""
+    return await answer(request, ListAuthMethods(), _listed_method_view)
+
+
+@routes.delete("/v1/acl/auth-method/", _NAME, DATACENTER)
+async def delete_auth_method(request: ApiRequest) -> bool:
+    """Delete an auth method, with its binding rules and its tokens."""
+    await write(request, DeleteAuthMethod(name=_NAME.of(request)))
+    return True
+
+
+@routes.put("/v1/acl/binding-rule", *_SET_RULE, summary="Create a binding rule")
+@routes.put("/v1/acl/binding-rule/", _RULE_ID, *_SET_RULE)
+async def set_binding_rule(request: ApiRequest) -> BindingRuleObject:
+    """Replace a binding rule."""
+    given = await read_body(request, _RULE_FIELDS, "ACLBindingRule", _BAD_RULE)
+    rule_id = _RULE_ID.text_of(request)
+    if given.pop("id", "") not in ("", rule_id):
+        raise _MISMATCH.error("BindingRule ID")
+    command = SetBindingRule(rule=BindingRule(id=rule_id, **given))
+    return BindingRuleObject.of(await write(request, command))
+
+
+@routes.get("/v1/acl/binding-rule/", _RULE_ID, *READ, _MISSING, NO_UUID)
+async def get_binding_rule(request: ApiRequest) -> ReadResponse[BindingRuleObject]:
+    """Return a binding rule."""
+    query = GetBindingRule(id=_RULE_ID.of(request))
+    return await answer_one(request, query, BindingRuleObject.of, _MISSING)
+
+
+@routes.get("/v1/acl/binding-rules", *READ, _BY_METHOD)
+async def list_binding_rules(request: ApiRequest) -> ReadResponse[list[BindingRuleObject]]:
+    """List the binding rules."""
+    query = ListBindingRules(auth_method=_BY_METHOD.of(request))
+    return await answer(request, query, BindingRuleObject.of)
+
+
+@routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID)
+async def delete_binding_rule(request: ApiRequest) -> bool:
+    """Delete a binding rule."""
+    await write(request, DeleteBindingRule(id=_RULE_ID.of(request)))
+    return True
+
+
+@routes.post(
+    "/v1/acl/login",
+    DATACENTER,
+    object_body(_LOGIN_FIELDS, _BAD_LOGIN),
+    NOT_FOUND,
+    _DENIED,
+    *rejections("missing jwt", "error …", "no …", "the …", "computed …", "Invalid Auth Method: …"),
+)
+async def login(request: ApiRequest) -> TokenObject:
+    """Exchange a bearer token for an ACL token. This needs no right."""
+    given = await read_body(request, _LOGIN_FIELDS, "ACLLoginParams", _BAD_LOGIN)
+    return token_view(await request.agent.backend.ask(LoginCall(**given)))
+
+
+@routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, _DENIED)
+async def logout(request: ApiRequest) -> bool:
+    """Delete the token of this request, which must come from a login."""
+    own = await request.agent.read(GetOwnToken(secret=request.token), ReadOptions())
+    if own.value is None:
+        raise NOT_FOUND.error()
+    await write(request, Logout(accessor=own.value.accessor_id))
+    return True

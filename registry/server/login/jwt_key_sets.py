@@ -1,0 +1,98 @@
+"""Fetches the keys that an issuer publishes at a URL (JWKS), and keeps them for a while."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import ssl
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from registry.hooks import LoginRefused
+from registry.server.login.jwt_keys import IssuerKey, keys_of_jwks
+
+if TYPE_CHECKING:
+    import httpx
+
+logger = logging.getLogger("registry.server")
+
+#: A key that the issuer has withdrawn is accepted for this long at most.
+KEEP_S: Final = 300.0
+#: The least time between two fetches. Anonymous clients must not be able to flood the issuer.
+FETCH_PAUSE_S: Final = 5.0
+FETCH_LIMIT_S: Final = 5.0
+DOCUMENT_BYTES_MAX: Final = 512 << 10
+
+
+def trust(ca_cert: str) -> ssl.SSLContext:
+    """Trust only these authorities, or with "" those of the system. Raises `ValueError`."""
+    try:
+        return ssl.create_default_context(cadata=ca_cert or None)
+    except (ssl.SSLError, TypeError, ValueError):
+        raise ValueError("'JWKSCACert' is not a certificate in PEM format") from None
+
+
+class RemoteKeySet:
+    """The keys at one URL. Only a login causes a fetch, and concurrent logins share it."""
+
+    def __init__(self, url: str, ca_cert: str, clock: Callable[[], float] = time.monotonic) -> None:
+        self._url, self._ca_cert, self._clock = url, ca_cert, clock
+        self._keys: list[IssuerKey] = []
+        self._fetched_s = self._tried_s = -math.inf
+        self._fetching = asyncio.Lock()
+
+    def known(self) -> list[IssuerKey]:
+        """The keys of the last fetch; none if that is too long ago."""
+        return self._keys if self._clock() - self._fetched_s < KEEP_S else []
+
+    async def refreshed(self) -> list[IssuerKey]:
+        """Fetch the keys, unless that was just tried. Raises `LoginRefused` if there are none."""
+        async with self._fetching:
+            if self._clock() - self._tried_s >= FETCH_PAUSE_S:
+                try:
+                    self._keys = await self._fetch()
+                    self._fetched_s = self._clock()
+                except ValueError as problem:
+                    host = urlsplit(self._url).hostname  # the whole URL may contain a password
+                    logger.warning("cannot fetch the JWKSURL host=%s error=%s", host, problem)
+                finally:
+                    self._tried_s = self._clock()
+        if keys := self.known():
+            return keys
+        raise LoginRefused("the JWKSURL gave no usable keys; see the log of the leader")
+
+    async def _fetch(self) -> list[IssuerKey]:
+        client = await asyncio.to_thread(self._client)
+        import httpx
+
+        try:
+            async with (
+                asyncio.timeout(FETCH_LIMIT_S),
+                client,
+                client.stream("GET", self._url) as answer,
+            ):
+                document = await _document(answer)
+        except (httpx.HTTPError, httpx.InvalidURL, OSError) as problem:
+            raise ValueError(str(problem) or type(problem).__name__) from problem
+        return await asyncio.to_thread(keys_of_jwks, document)
+
+    def _client(self) -> httpx.AsyncClient:
+        import httpx
+
+        # Without compression, the limit on the size also limits the memory.
+        headers = {"Accept-Encoding": "identity"}
+        return httpx.AsyncClient(verify=trust(self._ca_cert), headers=headers, trust_env=False)
+
+
+async def _document(answer: httpx.Response) -> bytes:
+    if answer.status_code != 200:
+        raise ValueError(f"the answer has status {answer.status_code}")
+    document = bytearray()
+    async for chunk in answer.aiter_raw():
+        document += chunk
+        if len(document) > DOCUMENT_BYTES_MAX:
+            raise ValueError(f"the answer is longer than {DOCUMENT_BYTES_MAX} bytes")
+    return bytes(document)

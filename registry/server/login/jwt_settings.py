@@ -1,0 +1,95 @@
+"""The `Config` of an auth method of the type `jwt`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+from msgspec import field
+
+from registry.values.durations import parse_duration
+from registry.values.quote import quote
+
+#: Only algorithms with public keys. With HMAC, each reader of the key could sign tokens.
+ALGORITHMS: Final = (
+    *(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)),
+    "EdDSA",
+)
+
+#: A token may be tried with each key, so their number limits the work for one login.
+KEYS_MAX: Final = 64
+
+
+class JwtSettings(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fields=True):
+    """The keys, the required claims and the mapped claims. `leeway_s` reads the leeways."""
+
+    public_keys: tuple[str, ...] = field(default=(), name="JWTValidationPubKeys")
+    jwks_url: str = field(default="", name="JWKSURL")
+    jwks_ca_cert: str = field(default="", name="JWKSCACert")
+    discovery_url: str = field(default="", name="OIDCDiscoveryURL")
+    discovery_ca_cert: str = field(default="", name="OIDCDiscoveryCACert")
+    algorithms: tuple[str, ...] = field(default=(), name="JWTSupportedAlgs")
+    bound_issuer: str = ""
+    bound_audiences: tuple[str, ...] = ()
+    #: Name of a claim, or a JSON pointer to it -> its name in binding rules.
+    claim_mappings: dict[str, str] = {}
+    list_claim_mappings: dict[str, str] = {}
+    expiration_leeway: int | str = 0
+    not_before_leeway: int | str = 0
+    clock_skew_leeway: int | str = 0
+
+
+_SPELLINGS: Final = {name.lower(): name for name in JwtSettings.__struct_encode_fields__}
+
+
+def leeway_s(given: int | str, default_s: float) -> float:
+    """Convert a duration or nanoseconds. Zero means the default, and a negative value none."""
+    nanoseconds = parse_duration(given or "0") if isinstance(given, str) else given
+    return max(0.0, nanoseconds / 1e9) if nanoseconds else default_s
+
+
+def read_settings(config: Mapping[str, Any]) -> JwtSettings:
+    """Convert a `Config`, whose keys may have any case. Raises `ValueError` if it is invalid."""
+    # Clients also send the keys of other types, with empty values.
+    given = {_SPELLINGS.get(key.lower(), key): value for key, value in config.items() if value}
+    try:
+        settings = msgspec.convert(given, JwtSettings)
+        for name in ("expiration_leeway", "not_before_leeway", "clock_skew_leeway"):
+            leeway_s(getattr(settings, name), 0)
+    except (msgspec.ValidationError, ValueError, OverflowError) as problem:
+        raise ValueError(f"error decoding config: {problem}") from None
+    _validate_key_source(settings)
+    for algorithm in settings.algorithms:
+        if algorithm not in ALGORITHMS:
+            raise ValueError(f"Invalid supported algorithm: {algorithm}")
+    _validate_mappings("ClaimMappings", settings.claim_mappings)
+    _validate_mappings("ListClaimMappings", settings.list_claim_mappings)
+    return settings
+
+
+def _validate_key_source(settings: JwtSettings) -> None:
+    if sum(map(bool, (settings.public_keys, settings.jwks_url, settings.discovery_url))) != 1:
+        raise ValueError(
+            "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set "
+            'for type "jwt"'
+        )
+    if settings.discovery_url or settings.discovery_ca_cert:
+        raise ValueError("'OIDCDiscoveryURL' is not supported: set 'JWKSURL' to the jwks_uri")
+    if len(settings.public_keys) > KEYS_MAX:
+        raise ValueError(f"'JWTValidationPubKeys' has more than {KEYS_MAX} keys")
+    url = urlsplit(settings.jwks_url)
+    if settings.jwks_url and not (
+        url.scheme in ("http", "https") and url.hostname and url.port != 0
+    ):
+        raise ValueError("'JWKSURL' must be an http:// or https:// URL")
+    if settings.jwks_ca_cert and url.scheme != "https":
+        raise ValueError("'JWKSCACert' needs a 'JWKSURL' with https://")
+
+
+def _validate_mappings(title: str, mappings: Mapping[str, str]) -> None:
+    for name, count in Counter(mappings.values()).items():
+        if count > 1:
+            raise ValueError(f"{title} contains multiple mappings for key {quote(name)}")

@@ -1,0 +1,157 @@
+"""The leader's work for logins, and for changes of auth methods and binding rules."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.background import in_background
+from registry.errors import Overloaded, PermissionDenied, Rejected, TokenNotFound, TooLarge
+from registry.hooks import LoginClaims, LoginRefused, LoginType
+from registry.server.login.bindings import bound_token, matching_rules, rule_error
+from registry.server.rpc.calls import LoginCall
+from registry.state.acl.login import (
+    CompleteLogin,
+    DeleteAuthMethod,
+    ListBindingRules,
+    SetAuthMethod,
+    SetBindingRule,
+    ShrinkAuthMethod,
+    find_method,
+)
+from registry.state.base import Command, ReadOptions, Refused
+from registry.values.acl import Token
+from registry.values.login import AclAuthMethod
+from registry.values.quote import quote
+
+if TYPE_CHECKING:
+    from registry.server.server import Server
+
+#: The limits for anonymous clients: the length of a bearer token and of the description with its
+#: metadata, and the logins that one auth method verifies at the same time.
+BEARER_LENGTH_MAX: Final = 64 << 10
+DESCRIPTION_LENGTH_MAX: Final = 8 << 10
+VERIFYING_MAX: Final = 256
+
+#: Existing clients expect this type in error texts. Only a plugin can provide it.
+_KUBERNETES: Final = "kubernetes"
+
+
+class Logins:
+    """Exists on servers with access control."""
+
+    def __init__(self, server: Server, types: Sequence[LoginType]) -> None:
+        self._server = server
+        #: Replaced when plugins change.
+        self.types = types
+        self._verifying = Counter[str]()
+
+    async def login(self, call: LoginCall) -> Token:
+        """Verify a bearer token and create its ACL token. Raises `Rejected` and `NotLeader`."""
+        server, description = self._server, _description(call.meta)
+        if len(call.bearer_token) > BEARER_LENGTH_MAX or len(description) > DESCRIPTION_LENGTH_MAX:
+            raise TooLarge("BearerToken or Meta is too large")
+        await server.reads.admit(ReadOptions())
+        method = find_method(server.machine.reader, call.auth_method)
+        if method is None:
+            raise TokenNotFound
+        self._validate_locality(method)
+        claims = await self._verified(method, call.bearer_token)
+        _, stored = ListBindingRules(auth_method=method.name).run(server.machine.reader)
+        rules = await in_background(
+            lambda pace: matching_rules(pace.through(stored, items_per_look=1), claims)
+        )
+        if not rules:
+            raise PermissionDenied
+        token = bound_token(rules, claims, server.settings.facts.datacenter)
+        token = replace(token, auth_method=method.name, description=description)
+        result: Token | Refused = await server.propose(
+            CompleteLogin(token=token, method_index=method.modify_index, rules=rules)
+        )
+        if isinstance(result, Refused):
+            raise PermissionDenied if result.kind == "forbidden" else Rejected(result.reason)
+        return result
+
+    async def _verified(self, method: AclAuthMethod, bearer_token: str) -> LoginClaims:
+        if self._verifying[method.name] >= VERIFYING_MAX:
+            raise Overloaded("too many logins at the same time; retry later")
+        self._verifying[method.name] += 1
+        try:
+            claims: LoginClaims = await self._type_of(method).verify(_config(method), bearer_token)
+        except LoginRefused as refusal:
+            raise Rejected(str(refusal)) from None
+        finally:
+            self._verifying -= Counter([method.name])  # also removes a count of zero
+        return claims
+
+    async def prepared(self, command: Command) -> Command:
+        """The command to propose in place of an authorized one. Raises `Rejected` if invalid."""
+        if not isinstance(command, SetAuthMethod | SetBindingRule | DeleteAuthMethod):
+            return command
+        await self._server.reads.admit(ReadOptions())  # a new leader may lack recent methods
+        if isinstance(command, SetAuthMethod):
+            method = _accepted(command.outcome(self._server.machine.reader))
+            self._validate_locality(method)
+            await self._value_names(method)
+            return replace(command, method=method)
+        if isinstance(command, SetBindingRule):
+            names = await self._value_names(_accepted(command.owner(self._server.machine.reader)))
+            if error := await in_background(lambda pace: rule_error(command.rule, names)):
+                raise Rejected(error)
+            return command
+        step = ShrinkAuthMethod(name=command.name, only_local=self._server.secondary is not None)
+        while await self._server.propose(step) is True:
+            pass
+        return replace(command, only_local=step.only_local)
+
+    def _validate_locality(self, method: AclAuthMethod) -> None:
+        if self._server.secondary is None:
+            return
+        self._server.secondary.validate_local_tokens()
+        if method.token_locality == "global":
+            raise _invalid("TokenLocality 'global' can only be used in the primary datacenter")
+
+    async def _value_names(self, method: AclAuthMethod) -> list[str]:
+        try:
+            return list(await self._type_of(method).value_names(_config(method)))
+        except ValueError as problem:
+            raise _invalid(str(problem)) from None
+
+    def _type_of(self, method: AclAuthMethod) -> LoginType:
+        types = {kind.name: kind for kind in self.types}
+        if method.type in types:
+            return types[method.type]
+        if method.type != _KUBERNETES:
+            raise _invalid(f"Type should be one of: [{' '.join(sorted({*types, _KUBERNETES}))}]")
+        if not _config(method).get("Host"):
+            raise _invalid("Config.Host is required")
+        raise _invalid(
+            f"the type {quote(_KUBERNETES)} is not supported without a plugin: "
+            'use the type "jwt" with the keys of the cluster'
+        )
+
+
+def _accepted(found: AclAuthMethod | Refused) -> AclAuthMethod:
+    if isinstance(found, Refused):
+        raise Rejected(found.reason)
+    return found
+
+
+def _invalid(reason: str) -> Rejected:
+    return Rejected(f"Invalid Auth Method: {reason}")
+
+
+def _config(method: AclAuthMethod) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(method.config, type=dict[str, Any])
+    except (msgspec.MsgspecError, RecursionError) as problem:
+        raise _invalid(f"error decoding config: {problem}") from None
+
+
+def _description(meta: dict[str, str]) -> str:
+    details = f": {msgspec.json.encode(meta, order='sorted').decode()}" if meta else ""
+    return f"token created via login{details}"

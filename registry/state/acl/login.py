@@ -1,0 +1,295 @@
+"""Auth methods, binding rules, and the tokens of logins. Each datacenter has its own.
+
+    acl-methods         name -> AclAuthMethod
+    acl-bindings        name of the method, id -> BindingRule
+    acl-binding-ids     id -> name of the method
+
+Only a plugin understands the configuration of a method, and `apply` must not call one. So the
+leader validates configurations, selectors and bearer tokens before (`registry.server.login`).
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import Generator
+from itertools import islice
+from typing import Final, Self
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
+from registry.errors import PermissionDenied
+from registry.state.acl.tables import (
+    LOGINS,
+    AclCommand,
+    AclDuty,
+    AclQuery,
+    TokenMaker,
+    find_token,
+    login_key,
+    remove_token,
+    save_token,
+    with_current_links,
+)
+from registry.state.acl.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
+from registry.state.acl.validation import NAME_CHARACTERS, lookup_error, with_merged_identities
+from registry.state.base import Listing, Refused, Transaction, max_index
+from registry.state.tables import Table
+from registry.state.topics import table_topic
+from registry.storage.store import Reader
+from registry.values.acl import Token
+from registry.values.bounds import Unsigned
+from registry.values.durations import MILLISECOND, format_duration
+from registry.values.login import AclAuthMethod, BindingRule
+from registry.values.quote import quote
+
+_INDEX: Final = "acl-login"
+_TOPIC: Final = table_topic(_INDEX)
+
+#: The rules, and the tokens, that one command deletes. This takes a few milliseconds.
+GROUP_MAX: Final = 64
+
+
+class _Owner(msgspec.Struct, frozen=True, array_like=True):
+    method: str
+
+
+_METHODS: Final = Table("acl-methods", AclAuthMethod)
+_RULES: Final = Table("acl-bindings", BindingRule)
+_RULE_IDS: Final = Table("acl-binding-ids", _Owner)
+
+
+def find_method(reader: Reader, name: str) -> AclAuthMethod | None:
+    return _METHODS.get(reader, name.lower())
+
+
+def _find_rule(reader: Reader, rule_id: str) -> BindingRule | None:
+    owner = _RULE_IDS.get(reader, rule_id.lower())
+    return None if owner is None else _RULES.get(reader, owner.method, rule_id.lower())
+
+
+def _remove_rule(tx: Transaction, rule: BindingRule) -> None:
+    _RULES.delete(tx, rule.auth_method.lower(), rule.id)
+    _RULE_IDS.delete(tx, rule.id)
+    tx.mark_changed(_INDEX, _TOPIC)
+
+
+class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True):
+    """Create or replace an auth method."""
+
+    method: AclAuthMethod
+
+    def outcome(self, reader: Reader) -> AclAuthMethod | Refused:
+        """The method to store. Without a type, it keeps the one that it has."""
+        method = self.method
+        if known := find_method(reader, method.name):
+            if method.type not in ("", known.type):
+                return Refused("the Type field of an Auth Method is immutable")
+            method = replace(method, name=known.name, type=known.type)
+        error = _method_error(method)
+        return Refused(error) if error else method
+
+    def apply(self, tx: Transaction) -> AclAuthMethod | Refused:
+        method = self.outcome(tx)
+        if isinstance(method, AclAuthMethod):
+            method = tx.with_indexes(method, find_method(tx, method.name))
+            _METHODS.put(tx, method, method.name.lower())
+            tx.mark_changed(_INDEX, _TOPIC)
+        return method
+
+
+def _method_error(method: AclAuthMethod) -> str | None:
+    if not method.name:
+        return "Invalid Auth Method: no Name is set"
+    if not re.fullmatch(r"[A-Za-z0-9_-]{1,128}", method.name):
+        return f"Invalid Auth Method: invalid Name. {NAME_CHARACTERS}"
+    if method.token_locality not in ("", "local", "global"):
+        return "Invalid Auth Method: TokenLocality should be one of 'local' or 'global'"
+    ttl_ns = method.max_token_ttl_ns
+    if not ttl_ns or LIFETIME_NS_MIN <= ttl_ns <= LIFETIME_NS_MAX:
+        return None
+    side, limit = (
+        ("less", LIFETIME_NS_MIN) if ttl_ns < LIFETIME_NS_MIN else ("more", LIFETIME_NS_MAX)
+    )
+    return f"MaxTokenTTL {format_duration(ttl_ns)} cannot be {side} than {format_duration(limit)}"
+
+
+class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only=True):
+    """Delete an auth method with its rules and tokens, if it exists."""
+
+    name: str
+    #: Set by the leader of a secondary datacenter. Its global tokens belong to the primary one.
+    only_local: bool = False
+
+    def apply(self, tx: Transaction) -> None:
+        while _remove_group(tx, self.name, self.only_local):
+            pass
+        if find_method(tx, self.name):
+            _METHODS.delete(tx, self.name.lower())
+            tx.mark_changed(_INDEX, _TOPIC)
+
+
+class ShrinkAuthMethod(AclDuty, tag="acl-method-shrink", frozen=True, kw_only=True):
+    """Delete some rules and tokens of an auth method, and return whether there may be more.
+
+    The leader repeats this before `DeleteAuthMethod`, so that no single command takes long.
+    """
+
+    name: str
+    only_local: bool = False
+
+    def apply(self, tx: Transaction) -> bool:
+        return _remove_group(tx, self.name, self.only_local)
+
+
+def _remove_group(tx: Transaction, name: str, only_local: bool) -> bool:
+    rules = list(islice(_RULES.scan(tx, name.lower()), GROUP_MAX))
+    for rule in rules:
+        _remove_rule(tx, rule)
+    prefix = login_key(name, local=True) if only_local else (name.lower(),)
+    tokens = list(islice(LOGINS.scan(tx, *prefix), GROUP_MAX))
+    for pointer in tokens:
+        remove_token(tx, pointer.id)
+    return GROUP_MAX in (len(rules), len(tokens))
+
+
+class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=True):
+    """Replace a binding rule, or create one if it has no id."""
+
+    rule: BindingRule
+    new_id: str = ""
+
+    def stamped(self, now_ms: int) -> Self:
+        return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
+
+    def owner(self, reader: Reader) -> AclAuthMethod | Refused:
+        """The auth method of the rule."""
+        name = self.rule.auth_method
+        if self.rule.id:
+            known = _find_rule(reader, self.rule.id)
+            if known is None:
+                return Refused(f"cannot find binding rule {self.rule.id}")
+            if name.lower() not in ("", known.auth_method.lower()):
+                return Refused("the AuthMethod field of an Binding Rule is immutable")
+            name = known.auth_method
+        if not name:
+            return Refused("Invalid Binding Rule: no AuthMethod is set")
+        method = find_method(reader, name)
+        return method or Refused(f"cannot find auth method with name {quote(name)}")
+
+    def apply(self, tx: Transaction) -> BindingRule | Refused:
+        method = self.owner(tx)
+        if isinstance(method, Refused):
+            return method
+        rule = replace(self.rule, id=self.rule.id.lower() or self.new_id, auth_method=method.name)
+        rule = tx.with_indexes(rule, _find_rule(tx, rule.id))
+        _RULES.put(tx, rule, method.name.lower(), rule.id)
+        _RULE_IDS.put(tx, _Owner(method.name.lower()), rule.id)
+        tx.mark_changed(_INDEX, _TOPIC)
+        return rule
+
+
+class DeleteBindingRule(AclCommand, tag="acl-binding-delete", frozen=True, kw_only=True):
+    """Delete a binding rule, if it exists."""
+
+    id: str
+
+    def apply(self, tx: Transaction) -> Refused | None:
+        if error := lookup_error("binding rule", self.id):
+            return Refused(error)
+        if rule := _find_rule(tx, self.id):
+            _remove_rule(tx, rule)
+        return None
+
+
+class CompleteLogin(AclDuty, TokenMaker, tag="acl-login", frozen=True, kw_only=True):
+    """Create the token of a verified login. Roles that do not exist are left out.
+
+    Verifying takes time. The login is refused if its method or one of its rules has changed since.
+    """
+
+    token: Token
+    method_index: Unsigned
+    rules: tuple[BindingRule, ...]
+
+    def apply(self, tx: Transaction) -> Token | Refused:
+        method = find_method(tx, self.token.auth_method)
+        if (
+            method is None
+            or method.modify_index != self.method_index
+            or any(_find_rule(tx, rule.id) != rule for rule in self.rules)
+        ):
+            return Refused("the auth method has changed during the login; try again")
+        token = with_current_links(tx, with_merged_identities(self.completed(self.token)))
+        if not (token.roles or token.service_identities or token.node_identities):
+            return Refused("Permission denied", "forbidden")
+        expires_ms = method.max_token_ttl_ns and tx.now_ms + method.max_token_ttl_ns // MILLISECOND
+        is_local = method.token_locality != "global"
+        return save_token(tx, replace(token, local=is_local, expires_ms=expires_ms))
+
+
+class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
+    """Delete the token of the request, if it comes from a login. This needs no right."""
+
+    accessor: str
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        if not self.accessor or self.accessor != rights.accessor:
+            raise PermissionDenied
+        token = find_token(reader, self.accessor)
+        if token is not None and not token.auth_method:
+            raise PermissionDenied
+
+    def is_global(self, reader: Reader) -> bool:
+        token = find_token(reader, self.accessor)
+        return token is None or not token.local
+
+    def apply(self, tx: Transaction) -> None:
+        remove_token(tx, self.accessor)
+
+
+class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
+    """The auth method with a name, or None."""
+
+    waits_for = (_TOPIC,)
+
+    name: str
+
+    def run(self, reader: Reader) -> tuple[int, AclAuthMethod | None]:
+        return max_index(reader, _INDEX), find_method(reader, self.name)
+
+
+class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only=True):
+    """All auth methods."""
+
+    waits_for = (_TOPIC,)
+
+    def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
+        yield from _METHODS.scan(reader)
+        return max_index(reader, _INDEX)
+
+
+class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
+    """The binding rule with an id, or None."""
+
+    waits_for = (_TOPIC,)
+
+    id: str
+
+    def run(self, reader: Reader) -> tuple[int, BindingRule | Refused | None]:
+        error = lookup_error("binding rule", self.id)
+        return max_index(reader, _INDEX), Refused(error) if error else _find_rule(reader, self.id)
+
+
+class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_only=True):
+    """The binding rules of one auth method, or with "" of all."""
+
+    waits_for = (_TOPIC,)
+
+    auth_method: str = ""
+
+    def rows(self, reader: Reader) -> Generator[BindingRule, None, int]:
+        yield from _RULES.scan(reader, *filter(None, [self.auth_method.lower()]))
+        return max_index(reader, _INDEX)

@@ -1,0 +1,37 @@
+"""The objects of login: auth methods and their binding rules."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.values.bounds import Unsigned
+
+
+class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A named way to verify bearer tokens, and the kind of ACL tokens that they give."""
+
+    name: str = ""
+    type: str = ""  # the name of a `registry.hooks.LoginType`
+    display_name: str = ""
+    description: str = ""
+    max_token_ttl_ns: int = 0  # 0 = the tokens never expire
+    token_locality: str = ""  # "local", "global", or "" for local
+    config: str = "{}"  # a JSON object that only the type understands
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
+
+    def __repr__(self) -> str:
+        return f"AclAuthMethod(name={self.name!r})"  # the configuration may have secrets
+
+
+class BindingRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Gives one role or identity to the logins whose claims match the selector."""
+
+    id: str = ""
+    description: str = ""
+    auth_method: str = ""
+    selector: str = ""  # a filter expression; "" matches all logins
+    bind_type: str = ""  # "service", "node" or "role"
+    bind_name: str = ""  # may contain `${value.NAME}`
+    create_index: Unsigned = 0
+    modify_index: Unsigned = 0
