@@ -254,7 +254,7 @@ class AgentNode:
             facade.resolver = TokenResolver(config, self.tokens, backend, self._metrics.count)
             local.acting_as = lambda token: facade.acting_as(token or self.tokens.default)
             self.tokens.listeners.append(sync.trigger_full)
-            if role.server is not None and role.server.secondary is not None:
+            if isinstance(role, ServerRole) and role.server.secondary is not None:
                 role.server.secondary.replication_token = lambda: self.tokens.replication
         watches = Watches(facade, self._front_ends.render_watch)
         faces = [make(facade) for make in self._front_ends.makers]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, TypedDict
 
 from registry.http.acl.common import AclRoutes, find_one
-from registry.http.api import ApiRequest, ReadResponse, index_headers
+from registry.http.api import ApiRequest, Parts, ReadResponse, index_headers
 from registry.http.bodies import UNDECODABLE, decode_json, json_body
 from registry.http.operations import Refusal, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
@@ -38,7 +38,7 @@ _NO_ID: Final = Refusal(400, "ACL ID must be set")
 _DENIED: Final = Refusal(403, "Permission denied")
 _ANONYMOUS: Final = Refusal(403, "Permission denied: Cannot delete anonymous token")
 _FIELDS: Final = fields_of(LegacyTokenObject)
-_SET: Final = (
+_SET: Final[Parts] = (
     KNOWN_DATACENTER,
     json_body(object_schema(_FIELDS), required=False),
     *rejections("Invalid ACL …", "ACL rule compilation failed: …", "Cannot use legacy endpoint …"),

@@ -15,7 +15,7 @@ from registry.http.acl.views import (
     policy_view,
     role_view,
 )
-from registry.http.api import ApiRequest, ReadResponse
+from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import Parameter, Refusal, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import answer
@@ -54,14 +54,14 @@ _NO_ROLE: Final = Refusal(404)
 _POLICY_FIELDS: Final = fields_of(Policy, hash=text)
 _ROLE_FIELDS: Final = fields_of(AclRole, hash=text)
 
-_SET: Final = (KNOWN_DATACENTER, _OTHER_ID, *rejections("Invalid …", "cannot find …"))
-_SET_POLICY: Final = (
+_SET: Final[Parts] = (KNOWN_DATACENTER, _OTHER_ID, *rejections("Invalid …", "cannot find …"))
+_SET_POLICY: Final[Parts] = (
     *_SET,
     object_body(_POLICY_FIELDS, _BAD_POLICY),
     Refusal(500, "Failed to parse ACL rules: …"),
     _ID_GIVEN,
 )
-_SET_ROLE: Final = (*_SET, object_body(_ROLE_FIELDS, _BAD_ROLE), *INVALID_LINKS)
+_SET_ROLE: Final[Parts] = (*_SET, object_body(_ROLE_FIELDS, _BAD_ROLE), *INVALID_LINKS)
 
 
 @routes.put("/v1/acl/policy", *_SET_POLICY, summary="Create a policy")

@@ -10,7 +10,7 @@ import msgspec
 from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, now_ms, object_body
 from registry.http.acl.policies import BY_POLICY, INVALID_LINKS
 from registry.http.acl.views import NO_TIME, TokenObject, listed_token_view, token_view
-from registry.http.api import ApiRequest, ReadResponse
+from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import Parameter, Refusal, argument, rejections
 from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
 from registry.http.reads import answer
@@ -79,7 +79,7 @@ _FIELDS: Final = fields_of(
     create_time=text,
     hash=text,
 )
-_SET: Final = (
+_SET: Final[Parts] = (
     KNOWN_DATACENTER,
     object_body(_FIELDS, _BAD_BODY),
     NO_PATH,

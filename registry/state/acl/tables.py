@@ -36,7 +36,7 @@ RULES_INDEX: Final = "acl-rules"
 TOKENS_INDEX: Final = "acl-tokens"
 _LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
 
-_Named = TypeVar("_Named", Policy, AclRole)
+_Named = TypeVar("_Named", bound=Policy | AclRole)
 
 
 class AclCommand(Command, frozen=True, kw_only=True):
