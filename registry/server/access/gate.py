@@ -18,6 +18,7 @@ import msgspec
 
 from registry.acl.rights import NO_RIGHTS, Rights
 from registry.errors import TokenNotFound
+from registry.state.access import has_right
 from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
 from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
@@ -131,6 +132,18 @@ class Gate:
             for prefix in _listed_prefixes(query):
                 clearance.rights.validate("key", prefix, "list")
         return clearance
+
+    def hides_all(self, query: Query, token: str) -> bool:
+        """Whether the query lists a prefix under which the token cannot read any key."""
+        if not isinstance(query, KvList | KvKeys):
+            return False
+        rights, prefix = self.clearance(token).rights, query.prefix.decode("utf-8", "ignore")
+        below = (
+            rule for rule in rights.rules if rule.resource == "key" and rule.name.startswith(prefix)
+        )
+        return all(rule.access == "deny" for rule in below) and not has_right(
+            rights, "key", prefix + "\0", "read"
+        )
 
 
 def _listed_prefixes(query: Query) -> list[bytes]:

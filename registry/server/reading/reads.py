@@ -94,20 +94,26 @@ class Reads:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_ms / 1000
         generation = self._machine.generation
+        access, has_slept = self._access, False
         while True:
             with self._machine.topics.waiting(query.topics(self._machine.reader)) as waiter:
                 result = await self._answer(query, options, token)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
-                if result.index > options.min_index or left <= 0 or restored:
+                is_newer = result.index > options.min_index
+                if is_newer and access is not None and not (has_slept or result.value):
+                    # Such a listing has the index of all keys, which is nearly always newer.
+                    is_newer = not access.hides_all(query, token)
+                if is_newer or left <= 0 or restored:
                     return result
+                has_slept = True
                 self.blocking += 1
                 try:
                     # After a timeout, one last round returns the unchanged answer.
-                    if self._access is None:
+                    if access is None:
                         await is_set_within(waiter.event, left)
                     else:
-                        await self._sleep(self._access, query, token, waiter, deadline)
+                        await self._sleep(access, query, token, waiter, deadline)
                 finally:
                     self.blocking -= 1
 
