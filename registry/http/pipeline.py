@@ -21,6 +21,7 @@ import msgspec
 from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
+from registry.errors import PermissionDenied
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
     NO_PARAMETERS,
@@ -37,6 +38,7 @@ from registry.http.errors import to_response
 from registry.http.formatting import format_body
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
+from registry.http.reads import NOTHING_READ
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
 from registry.http.shared_reads import SharedReads
 from registry.http.targets import resolve
@@ -50,6 +52,11 @@ _SHOWN_URL_MAX = 2048
 
 BLOCKED = "Endpoint is blocked by agent configuration"
 RESTRICTED = "Access is restricted"
+
+#: Endpoints at which Consul sends the index headers also with a denial.
+_INDEXED_DENIALS = tuple(
+    f"/v1/{name}" for name in ("acl", "catalog", "coordinate", "health", "query", "session")
+)
 
 HTML_TYPE = "text/html; charset=utf-8"
 
@@ -298,7 +305,11 @@ def _error_response(
     request: ApiRequest, incoming: IncomingRequest, problem: Exception
 ) -> ApiResponse:
     logger.error("Request error: %s error=%s", _described(request, incoming), _quoted(str(problem)))
-    return to_response(problem)
+    response = to_response(problem)
+    is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
+    if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
+        response.headers.extend(NOTHING_READ)
+    return response
 
 
 def redirection(method: str, target: str) -> ApiResponse:

@@ -30,6 +30,9 @@ T = TypeVar("T")
 NEAR_AGENT = "_agent"
 
 
+#: The index headers of a read that was refused.
+NOTHING_READ = tuple(index_headers(ReadResult(index=0, value=None, known_leader=False)))
+
 CONSISTENCY_NAMES = {"default": "leader", "stale": "stale", "consistent": "consistent"}
 
 
@@ -58,8 +61,7 @@ def refused_read(problem: HttpError) -> HttpError:
     In Consul, a server rejects unknown datacenters and invalid filters, and adds these headers.
     Some clients read the headers first.
     """
-    nothing = ReadResult(index=0, value=None, known_leader=False)
-    return HttpError(problem.status, problem.text, tuple(index_headers(nothing)))
+    return HttpError(problem.status, problem.text, NOTHING_READ)
 
 
 def read_response(request: ApiRequest, query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:

@@ -80,12 +80,10 @@ class Guarded:
     async def rpc(self) -> AsyncIterator[CallTarget]:
         """A stranger's connection to the server port."""
         pool = Pool(Hello(self.agent.node.config.datacenter, "stranger"))
-        running = asyncio.create_task(pool.run())
-        try:
+        async with asyncio.TaskGroup() as group:
+            running = group.create_task(pool.run())
             yield await pool.connect(f"127.0.0.1:{self.ports.server}")
-        finally:
             running.cancel()
-            await asyncio.wait([running])
 
 
 @asynccontextmanager

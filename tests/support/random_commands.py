@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from registry.state.access.rechecked import Rechecked
 from registry.state.base import FEATURE_LEVEL, Command
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
@@ -174,7 +175,10 @@ class RandomCommands:
             {"service_id": self._one(*SERVICE_IDS)},
             {"check_id": self._one(*CHECK_IDS)},
         )
-        return Deregister(node=self._one(*NODES), **part)
+        command = Deregister(node=self._one(*NODES), **part)
+        if command.check_id:
+            return Rechecked(command=command, writes=tuple(f"node:{name}" for name in NODES))
+        return command
 
     def set_key(self) -> Command:
         return KvSet(key=self._one(*KEYS), value=self._one(b"", b"1", b"2"))

@@ -20,7 +20,7 @@ from registry.state.access import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.prepared import DeleteQuery, UpdateQuery
-from registry.state.txn import Txn
+from registry.state.txn import Txn, TxnOutcome
 
 #: The commands whose rights depend on records that can get another owner.
 Contested = Register | Deregister | GiveOrder | Txn | UpdateQuery | DeleteQuery
@@ -78,7 +78,7 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
             origin=stamped.origin,
         )
 
-    def apply(self, tx: Transaction) -> Any:
+    def apply(self, tx: Transaction) -> int | str | TxnOutcome | Refused:
         try:
             self.command.authorize(_LoggedRights(self.writes), tx)
         except Rejected:

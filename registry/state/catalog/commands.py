@@ -111,7 +111,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     def authorize(self, rights: Rights, reader: Reader) -> None:
         if refused := node_refusal(self.node, self.id):  # Consul reports this first
             raise Rejected(refused.reason)
-        if not (self.service or self.checks) or self._changed_node(reader) is not None:
+        if self._changed_node(reader) is not None:
             validate_node_write(rights, reader, self.node, self.id)
         beside = []
         if self.service is not None:

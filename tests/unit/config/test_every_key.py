@@ -100,6 +100,9 @@ SAMPLES: dict[str, Any] = {
 
 #: Keys that are read later (for logs, responses or the exit), by the test that shows their effect.
 SHOWN_BY = {
+    "security/test_gate.py::test_the_list_policy_covers_searches_and_streams": (
+        "acl.enable_key_list_policy"
+    ),
     "cluster/test_agent_life.py::test_sighup_reloads_and_sigterm_ends_cleanly": "pid_file",
     "cluster/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
     "broken_pair": "cert_file key_file",

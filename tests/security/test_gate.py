@@ -79,7 +79,7 @@ async def test_lists_leave_out_hidden_names(
         *("health/service/open-web?cached", "health/checks/open-web", "session/list"),
         *("internal/ui/nodes", "internal/ui/services", "internal/ui/origins?node=open-node"),
         *("internal/ui/services?filter=Service.Port==0", "internal/ui/summary"),
-        "internal/ui/kv-search?q=text",
+        "internal/ui/search?text=text",
     ):
         assert "covert" in (await server.send(f"GET {path}")).text.lower(), path
         answer = await server.send(f"GET {path}", token)
@@ -268,6 +268,6 @@ async def test_the_list_policy_covers_searches_and_streams() -> None:
     async with guarded_agent(acl={**ACL, "enable_key_list_policy": True}) as server:
         await server.ok("PUT kv/a")
         reads = await server.token(key=":read")
-        for path in ("kv/?keys", "kv/?recurse", "internal/ui/kv-search?q=a", "stream?topic=names:"):
+        for path in ("kv/?keys", "kv/?recurse", "internal/ui/search?text=a", "stream?topic=names:"):
             assert (await server.send(f"GET {path}", reads)).status_code == 403, path
         assert await server.ok("GET kv/?keys", await server.token(key=":list")) == ["a"]
