@@ -111,7 +111,7 @@ def validate_script_permission(check: CheckDefinition, source: str, config: Agen
         raise DefinitionRefused(
             "Scripts are disabled on this agent from remote calls, because every client in the"
             " network could run programs; set http_config.allow_write_http_from, or enable ACLs"
-            " with default_policy deny",
+            " with neither default_policy nor down_policy allow",
             status=500,
         )
     if source != "file":

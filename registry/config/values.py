@@ -378,7 +378,10 @@ class AgentConfig(Struct, frozen=True):
     @property
     def restricts_writers(self) -> bool:
         """Whether strangers in the network are kept from writing over HTTP."""
-        is_closed = self.acl.enabled and self.acl.default_policy == "deny"
+        is_closed = self.acl.enabled and "allow" not in (
+            self.acl.default_policy,
+            self.acl.down_policy,
+        )
         return is_closed or bool(self.http_config.allow_write_http_from) or self.has_local_api
 
     def listen_addresses(self, face: str) -> tuple[str, ...]:

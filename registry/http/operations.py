@@ -216,7 +216,7 @@ class Guard(msgspec.Struct, frozen=True):
     resource: str
     name: str
     access: str
-    #: The error in place of 403.
+    #: The error in place of "Permission denied".
     refusal: Refusal | None = None
 
     async def validate(self, request: ApiRequest) -> Rights:

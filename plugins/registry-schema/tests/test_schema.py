@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import httpx
 import msgspec
@@ -24,6 +25,7 @@ from registry_schema.schema import NoSchema, Schema
 from registry_schema.settings import Settings
 from registry_schema.table import Table
 
+from registry.acl.rights import ALL_RIGHTS
 from registry.hooks import KvWrite, WriteRefused
 
 PORT = {"type": "object", "required": ["port"], "properties": {"port": {"type": "integer"}}}
@@ -224,6 +226,7 @@ class FakeContext:
         self.logger = logging.getLogger("registry.plugin.schema")
         self.tasks = SimpleNamespace(create_task=group.create_task)
         self.group = group
+        self.rights = AsyncMock(return_value=ALL_RIGHTS)
 
     def as_context(self) -> Any:
         return cast("Any", self)

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -23,6 +24,7 @@ from registry_webhook.sending import DeliveryFailed, Sender, Webhook
 from registry_webhook.settings import Settings
 from registry_webhook.signing import sign, verify
 
+from registry.acl.rights import ALL_RIGHTS
 from registry.hooks import Change, Origin, PlaceLost
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.ports import free_ports
@@ -244,7 +246,12 @@ async def test_changes_wait_for_the_start_and_follow_the_settings(
         await webhook.deliver([change(1)])
     monkeypatch.setattr(sending, "DELIVERY_LIMIT_S", 50)
     context: Any = SimpleNamespace(
-        settings=settings(receiver), node_name="n1", datacenter="dc1", logger=sending.logger
+        settings=settings(receiver),
+        node_name="n1",
+        datacenter="dc1",
+        logger=sending.logger,
+        config={"acl": {"enabled": False}},
+        rights=AsyncMock(return_value=ALL_RIGHTS),
     )
     await webhook.configure(context)
     await webhook.deliver([change(1)])

@@ -45,7 +45,7 @@ class LocalRights:
         if (service_id := service.id or service.name) in self._local.services:
             self._validate_owner(service_id, "write")
         if destination := (service.proxy or {}).get("DestinationServiceName"):
-            self._rights.validate("service", destination, "write")
+            self._rights.validate("service", str(destination), "write")
         for check in service_checks(service):
             self._validate_check_id(check)
 

@@ -153,10 +153,13 @@ class TokenResolver:
         mode = "stale" if self._is_server else "default"
         options = ReadOptions(mode=mode, min_index=index, wait_ms=wait_ms)
         found = await self._backend.read(query, options)
-        self._keep(token, found.value)
-        if self._is_server and found.value is None:  # this copy may not have a new token yet
-            self._keep(token, (await self._backend.read(query, ReadOptions())).value)
-        elif not found.known_leader:
+        grant = found.value
+        try:
+            if self._is_server and grant is None:  # this copy may not have a new token yet
+                grant = (await self._backend.read(query, ReadOptions())).value
+        finally:
+            self._keep(token, grant)
+        if found.value is not None and not found.known_leader:
             raise NoLeader
         return found.index or 1
 

@@ -39,12 +39,14 @@ class CoordinateSync:
 
     async def run(self) -> None:
         """Update the catalog until cancelled; retry after errors."""
+        denied_s = RETRY_SECONDS  # short at first: the token may be created soon after the start
         while True:
             try:
                 stored = await self.send()
             except PermissionDenied as denied:
                 logger.warning("Coordinate update blocked by ACLs: error=%s", denied)
-                await asyncio.sleep(self.pause_s())
+                await asyncio.sleep(denied_s)
+                denied_s = min(2 * denied_s, self.pause_s())
                 continue
             except RegistryError as problem:
                 logger.debug("coordinate was not written: error=%s", problem)

@@ -17,7 +17,7 @@ routes = Routes()
 
 UNKNOWN_PROFILE = Refusal(404, "Unknown profile")
 PROFILE = argument("profile", "The name of the profile.")
-_GUARD = Guard("operator", "", "read")
+_GUARD = Guard("operator", "", "read", Refusal(403))
 
 #: The flags whose values can contain a gossip key or tokens.
 _SECRET_FLAGS = re.compile("(\0--?(?:encrypt|hcl)[=\0])[^\0]*")

@@ -113,6 +113,24 @@ SHOWN_BY = {
     "security/test_secret_values.py::test_registry_key_services_and_a_plain_write_at_the_same_"
     "time": "secrets.key_service",
     "security/test_secret_values.py::test_rotation_and_a_missing_key": "secrets.key_file",
+    "unit/agent/access/test_resolver.py::test_rights_are_kept_for_the_shortest_ttl": (
+        "acl.token_ttl acl.policy_ttl acl.role_ttl acl_ttl"
+    ),
+    "unit/agent/access/test_resolver.py::test_the_down_policy_decides_without_servers": (
+        "acl.down_policy acl_down_policy"
+    ),
+    "unit/agent/access/test_resolver.py::test_the_agent_master_token_needs_no_server": (
+        "acl.tokens.agent_master acl_agent_master_token"
+    ),
+    "unit/agent/access/test_tokens.py::test_tokens_from_the_api_last_with_persistence": (
+        "acl.enable_token_persistence"
+    ),
+    "unit/agent/access/test_tokens.py::test_dns_and_watches_use_the_default_token": (
+        "acl.tokens.default acl_token"
+    ),
+    "unit/agent/access/test_tokens.py::test_the_node_and_remote_exec_use_the_agent_token": (
+        "acl.tokens.agent acl_agent_token"
+    ),
     "unit/agent/local/test_anti_entropy.py::test_status_is_written_at_once_and_output_later": (
         "check_update_interval"
     ),

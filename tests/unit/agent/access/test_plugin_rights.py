@@ -1,0 +1,135 @@
+"""Plugins open nothing by default, and those of this repository respect the rights of a token."""
+
+from __future__ import annotations
+
+import importlib
+import uuid
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
+from registry.http.api import ApiRequest, ApiResponse, text_response
+from registry.testing.command_line import Stub
+from support.closed_agent import ROOT, closed_agent, eventually
+
+PLUGINS = Path(__file__).parents[4] / "plugins"
+
+Load = Callable[[str], dict[str, object]]
+
+
+@pytest.fixture
+def load(monkeypatch: pytest.MonkeyPatch) -> Load:
+    def load(name: str) -> dict[str, object]:
+        monkeypatch.syspath_prepend(PLUGINS / f"registry-{name}")
+        return {name: importlib.import_module(f"registry_{name.replace('-', '_')}")}
+
+    return load
+
+
+class Careless:
+    @hookimpl
+    async def registry_start(self, context: PluginContext) -> None:
+        self.context = context
+
+    async def show(self, request: ApiRequest) -> ApiResponse:
+        answer = await self.context.client.get("/v1/kv/a")
+        return text_response(f"{answer.status_code} {ROOT in str(self.context.config)}")
+
+    @hookimpl
+    def registry_http_routes(self) -> list[HttpRoute]:
+        return [HttpRoute(method="GET", pattern="/v1/careless", handler=self.show)]
+
+    @hookimpl
+    def registry_ui_panels(self) -> list[UiPanel]:
+        return [UiPanel(slug="all", title="All", render=lambda request: "everything")]
+
+
+async def test_a_plugin_is_closed_by_default() -> None:
+    async with closed_agent({"careless": Careless()}, {"agent": ROOT}) as agent:
+        token = await agent.grant("operator:write", "key_prefix::write", "acl:read")
+        for path in ("/v1/careless", "/ui/panels/careless/all", "/ui/panels/"):
+            assert [await agent.status(each, f"GET {path}") for each in ("", token, ROOT)] == [
+                403,
+                403,
+                200,
+            ]
+        assert "careless" not in (await agent.ask(token, "GET /v1/internal/ui/panels")).text
+        assert (await agent.ask(ROOT, "GET /v1/careless")).text == "403 False"
+
+
+async def test_history_shows_only_readable_keys(load: Load) -> None:
+    async with closed_agent(load("history")) as agent:
+        await agent.root("PUT /v1/kv/first", 1)
+        found = await agent.until("/v1/history/first", lambda page: page["Versions"])
+        index = found["Versions"][0]["Index"]
+        for key in ("open", "payroll"):
+            await agent.root(f"PUT /v1/kv/{key}", 1)
+        await agent.until("/v1/history/payroll", lambda page: page["Versions"])
+        token = await agent.grant("key:open:write")
+        for request in (
+            "GET /v1/history/{}",
+            "GET /v1/history-diff/{}?from={}",
+            "PUT /v1/history-rollback/{}?dry-run&to={}",
+            "GET /ui/panels/history/key?subject={}",
+        ):
+            assert await agent.status(token, request.format("open", index)) == 200
+            assert await agent.status(token, request.format("payroll", index)) == 403
+        assert (
+            await agent.status(token, f"PUT /v1/history-rollback/?recurse&dry-run&to={index}")
+            == 403
+        )
+        for path in (
+            f"/v1/history-diff/?recurse&limit=1&from={index}",
+            "/ui/panels/history/latest",
+        ):
+            text = (await agent.ask(token, f"GET {path}")).text
+            assert ("open" in text, "payroll" in text) == (True, False)
+
+
+async def test_appconfig_and_prometheus_read_with_the_token_of_the_request(load: Load) -> None:
+    async with closed_agent(load("appconfig") | load("prometheus-sd")) as agent:
+        await agent.root("PUT /v1/kv/config/shop/default/port", 8080)
+        token = await agent.grant("key_prefix::read", "service_prefix::read", "node_prefix::read")
+        shown = {"/v1/appconfig/shop": "8080", "/v1/prometheus/sd?service=consul": "test-node"}
+        for is_allowed in (True, False):
+            for path, text in shown.items():
+                assert (text in (await agent.ask(token, f"GET {path}")).text) == is_allowed
+            await agent.change(token)
+
+
+async def test_schemas_that_cannot_be_read_let_no_write_pass(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plugin = load("schema")
+    monkeypatch.setattr("registry_schema.following.LOADING_S", 0.05)
+    token = str(uuid.uuid4())
+    settings = {"schema": {"keys": "schemas/", "token": token}}
+    async with closed_agent(plugin, plugins={"settings": settings}) as agent:
+
+        async def answers(status: int) -> bool:
+            return await agent.status(ROOT, "PUT /v1/kv/app/port", "text") == status
+
+        await agent.grant(secret=token)
+        assert await answers(403)
+        await agent.change(token, "key_prefix:schemas/:read")
+        await eventually(lambda: answers(200))
+        await agent.root("PUT /v1/kv/schemas/app/", {"type": "integer"})
+        await eventually(lambda: answers(400))
+
+
+async def test_the_webhook_sends_what_its_token_may_read(load: Load) -> None:
+    async with closed_agent(load("webhook")) as agent:
+        with Stub() as receiver:
+            receiver.answers["POST /"] = (204, b"")
+            token = await agent.grant("key:visible:read")
+            settings = {"url": f"http://{receiver.address}/", "secret": "x" * 16, "token": token}
+            agent.running.write_config(
+                "hook.json", {"plugins": {"settings": {"webhook": settings}}}
+            )
+            for key in ("payroll", "visible"):
+                await agent.root(f"PUT /v1/kv/{key}", 1)
+            await eventually(lambda: "visible" in str(receiver.requests))
+            assert "payroll" not in str(receiver.requests)
+            assert "serfHealth" not in str(receiver.requests)

@@ -1,0 +1,122 @@
+"""How long a client agent trusts a token, and what it does while no server answers."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+from msgspec.structs import replace
+
+from registry.agent.access.resolver import TokenResolver
+from registry.agent.access.tokens import AgentTokens
+from registry.config.values import Acl, AgentConfig, Tokens
+from registry.errors import NoLeader, Overloaded, TokenNotFound
+from registry.state.acl.grants import Grant, ResolveToken, RuleText
+from registry.state.base import ReadOptions, ReadResult
+from support.local_agent import SECOND, running
+from support.manual_clock import ManualClock
+
+GRANT = Grant("accessor", texts=(RuleText("p", 'operator = "read"'),))
+
+
+class Cluster:
+    """Servers that know the token "t", and the resolver of one agent."""
+
+    def __init__(self, *, server: bool = False, **keys: Any) -> None:
+        self.grants = {"t": GRANT}
+        self.problem: Exception | None = None
+        self.has_leader = True
+        self.clock = ManualClock()
+        acl = Acl(enabled=True, default_policy="deny", **keys)
+        config = AgentConfig(node_name="n1", server=server, acl=acl)
+        self.resolver = TokenResolver(config, AgentTokens(acl), cast("Any", self), clock=self.clock)
+
+    async def read(self, query: ResolveToken, options: ReadOptions) -> ReadResult:
+        if self.problem is not None:
+            raise self.problem
+        return ReadResult(
+            index=1, value=self.grants.get(query.secret), known_leader=self.has_leader
+        )
+
+    async def allows(self, token: str = "t") -> bool:
+        return (await self.resolver.rights(token)).allows("operator", "", "read")
+
+
+@pytest.mark.parametrize("key", ["token_ttl_ns", "policy_ttl_ns", "role_ttl_ns"])
+async def test_rights_are_kept_for_the_shortest_ttl(key: str) -> None:
+    """`acl_ttl` is the old name of the first."""
+    cluster = Cluster(**{key: 5 * SECOND})
+    cluster.grants["t"] = replace(GRANT, has_roles=key == "role_ttl_ns")
+    assert await cluster.allows()
+    cluster.grants.clear()
+    await cluster.clock.advance(4.9)
+    assert await cluster.allows()
+    await cluster.clock.advance(0.2)
+    with pytest.raises(TokenNotFound):
+        await cluster.allows()
+
+
+@pytest.mark.parametrize(
+    ("policy", "known", "unknown"),
+    [
+        ("deny", False, False),
+        ("allow", True, True),
+        ("extend-cache", True, False),
+        ("async-cache", True, False),
+    ],
+)
+async def test_the_down_policy_decides_without_servers(
+    policy: str, known: bool, unknown: bool
+) -> None:
+    """Also under its old name, `acl_down_policy`."""
+    cluster = Cluster(down_policy=policy)
+    assert await cluster.allows()
+    cluster.problem = NoLeader()
+    await cluster.clock.advance(3600)
+    assert (await cluster.allows(), await cluster.allows("other")) == (known, unknown)
+    assert not (await cluster.resolver.rights("other")).allows("acl", "", "read")
+
+
+@pytest.mark.parametrize(("policy", "allowed"), [("deny", False), ("extend-cache", True)])
+async def test_the_state_of_a_server_without_leader_is_a_cache(policy: str, allowed: bool) -> None:
+    cluster = Cluster(server=True, down_policy=policy)
+    cluster.has_leader = False
+    assert await cluster.allows() == allowed
+
+
+async def test_async_cache_answers_first_and_renews_afterwards() -> None:
+    cluster = Cluster(down_policy="async-cache")
+    async with running(cluster.resolver):
+        assert await cluster.allows()
+        cluster.grants["t"] = Grant("accessor")
+        await cluster.clock.advance(31)
+        assert await cluster.allows()
+        await cluster.clock.settle()
+        assert not await cluster.allows()
+
+
+async def test_no_cache_extends_an_expired_token() -> None:
+    cluster = Cluster()
+    cluster.grants["t"] = replace(GRANT, expires_ms=int(cluster.clock.wall() + 10) * 1000)
+    assert await cluster.allows()
+    cluster.problem = NoLeader()
+    for seconds in (11, 60):  # within the TTL, and after it
+        await cluster.clock.advance(seconds)
+        with pytest.raises(TokenNotFound):
+            await cluster.allows()
+
+
+async def test_a_flood_of_requests_does_not_bring_the_down_policy_into_force() -> None:
+    cluster = Cluster(down_policy="allow")
+    cluster.problem = Overloaded("rpc rate limit exceeded")
+    with pytest.raises(Overloaded):
+        await cluster.allows("other")
+
+
+async def test_the_agent_master_token_needs_no_server() -> None:
+    """Also under its old name, `acl_agent_master_token`."""
+    cluster = Cluster(tokens=Tokens(agent_master="towel"))
+    cluster.problem = NoLeader()
+    rights = await cluster.resolver.rights("towel")
+    assert rights.allows("agent", "n1", "write")
+    assert not rights.allows("node", "n1", "write")
