@@ -61,8 +61,8 @@ def go_calls() -> Path:
 @pytest.fixture(scope="session")
 def latest_go_calls() -> Path:
     """Compiles the same calls and those of `go-latest/` with the newest client."""
-    calls = HERE / "go" / "calls_test.go"
-    return install("go-latest", "*", [need("go"), *GO_TEST], shared=[calls]) / "calls"
+    calls = sorted((HERE / "go").glob("*_test.go"))
+    return install("go-latest", "*", [need("go"), *GO_TEST], shared=calls) / "calls"
 
 
 @pytest.fixture(scope="session")

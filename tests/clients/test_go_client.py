@@ -1,4 +1,4 @@
-"""The unmodified Go client against an agent; the calls are in go/calls_test.go."""
+"""The unmodified Go client against an agent; the calls are in the folders go and go-latest."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from registry.testing.process import AgentProcess, wait_until
+from support.issuer import Issuer
 
 #: Tests that need an agent that is the only server.
 OF_A_LONE_SERVER = {"TestAgentItself", "TestCatalogAndHealth", "TestOperator"}
@@ -33,13 +36,19 @@ def run(program: Path, agent: AgentProcess, *arguments: str, **environment: str)
     return ended.stdout
 
 
-def names_of(program: Path, agent: AgentProcess) -> set[str]:
-    return {line for line in run(program, agent, "-test.list=.").split() if line[:4] == "Test"}
+def names_of(program: Path, agent: AgentProcess, *, acl: bool = False) -> set[str]:
+    """The tests that need access control, or the others."""
+    names = {line for line in run(program, agent, "-test.list=.").split() if line[:4] == "Test"}
+    return {name for name in names if name.startswith("TestACL") == acl}
+
+
+def assert_passed(program: Path, agent: AgentProcess, names: set[str], **environment: str) -> None:
+    said = run(program, agent, "-test.v", f"-test.run=^({'|'.join(sorted(names))})$", **environment)
+    assert said.count("\n--- PASS") == len(names) > 0, said
 
 
 def test_calls_of_the_go_client(agent: AgentProcess, go_calls: Path) -> None:
-    said = run(go_calls, agent, "-test.v")
-    assert said.count("\n--- PASS") == len(names_of(go_calls, agent)), said
+    assert_passed(go_calls, agent, names_of(go_calls, agent))
 
 
 def test_calls_of_the_newest_go_client(tmp_path: Path, latest_go_calls: Path) -> None:
@@ -55,8 +64,7 @@ def test_calls_of_the_newest_go_client(tmp_path: Path, latest_go_calls: Path) ->
     arguments = ("-server", "-bootstrap", "-enable-script-checks")
     config: dict[str, object] = {"node_meta": {"rack": "r1"}}
     with AgentProcess(tmp_path, arguments=arguments, config=config, name="n1") as agent:
-        said = run(latest_go_calls, agent, "-test.v", PATH=path)
-        assert said.count("\n--- PASS") == len(names_of(latest_go_calls, agent)), said
+        assert_passed(latest_go_calls, agent, names_of(latest_go_calls, agent), PATH=path)
 
 
 def test_calls_through_a_client_agent(tmp_path: Path, go_calls: Path) -> None:
@@ -73,6 +81,19 @@ def test_calls_through_a_client_agent(tmp_path: Path, go_calls: Path) -> None:
                 lambda: "n1" in server.client.get("/v1/catalog/nodes").text,
                 "the client agent in the catalog",
             )
-            names = names_of(go_calls, client) - OF_A_LONE_SERVER
-            said = run(go_calls, client, "-test.v", f"-test.run=^({'|'.join(sorted(names))})$")
-            assert said.count("\n--- PASS") == len(names), said
+            assert_passed(go_calls, client, names_of(go_calls, client) - OF_A_LONE_SERVER)
+
+
+@pytest.mark.parametrize("calls", ["go_calls", "latest_go_calls"])
+def test_acl_calls(tmp_path: Path, request: pytest.FixtureRequest, calls: str) -> None:
+    program, issuer = request.getfixturevalue(calls), Issuer()
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root"}}
+    with AgentProcess(tmp_path, config={"acl": acl}, name="n1") as agent:
+        assert_passed(
+            program,
+            agent,
+            names_of(program, agent, acl=True),
+            CONSUL_HTTP_TOKEN="root",
+            JWT_PUBLIC_KEY=issuer.pem,
+            JWT_OF_WEB=issuer.token("web"),
+        )

@@ -47,6 +47,8 @@ MODES = {
 JOBS_MAX = 12
 # Settings that the replay enables on servers that it starts.
 ALLOWED = {"enable_script_checks": True, "disable_remote_exec": False}
+# It waits a minute until a token expires, so only the campaign replays it.
+SLOW_AREA = "token-expiry"
 
 pytestmark = [
     pytest.mark.skipif(not KIT.is_dir(), reason=f"the recorded conversations are not at {KIT}"),
@@ -164,3 +166,23 @@ def test_command_line_of_a_cluster(
     folder = str(tmp_path / "cases")
     output = replay_command_lines("--url", url_of(agent), "--cases", folder)
     assert_passed(output, count)
+
+
+def access_control_cases(kind: str) -> tuple[list[str], int]:
+    """The arguments that replay a set with access control, and the number of its cases."""
+    chosen = [one for one in recordings_of(KIT / kind) if ROUNDS > 1 or one.area != SLOW_AREA]
+    arguments = ["--cases", str(KIT / kind), "--agent", f"{PROGRAM} {MODES['server']}"]
+    arguments += [f"--area={one.area}" for one in chosen]
+    return arguments, sum(len(one.cases) for one in chosen)
+
+
+@pytest.mark.parametrize("number", range(ROUNDS))
+def test_http_with_access_control(number: int) -> None:
+    arguments, count = access_control_cases("cases-acl")
+    assert_passed(replay("replay.py", *arguments, "--shuffle"), count)
+
+
+@pytest.mark.parametrize("number", range(ROUNDS))
+def test_command_line_with_access_control(number: int) -> None:
+    arguments, count = access_control_cases("cli-acl")
+    assert_passed(replay_command_lines(*arguments), count)

@@ -19,6 +19,9 @@ import yaml
 Case = dict[str, object]
 Step = dict[str, object]
 
+# The file of a folder that has the configuration of the server, instead of cases.
+SETTINGS = "set.yaml"
+
 # These paths list the servers, or the members, of the whole cluster.
 WHOLE_CLUSTER = frozenset(
     {
@@ -133,7 +136,7 @@ def path_of(step: Step) -> str:
 
 @cache
 def _read(folder: Path) -> list[tuple[str, list[Case]]]:
-    texts = [path.read_text() for path in sorted(folder.glob("*.yaml"))]
+    texts = [path.read_text() for path in sorted(folder.glob("*.yaml")) if path.name != SETTINGS]
     documents = [yaml.load(text, Loader=yaml.CSafeLoader) for text in texts]
     return [(document["area"], document["cases"]) for document in documents]
 

@@ -1,4 +1,4 @@
-// Additional calls of the newest Go client. It also runs those in ../go/calls_test.go.
+// Additional calls of the newest Go client. It also runs those in ../go.
 package calls
 
 import (
@@ -118,4 +118,17 @@ func TestFilters(t *testing.T) {
 		must(t, err)
 		equal(t, len(members), want)
 	}
+}
+
+func TestACLFieldsOfAbsentFeatures(t *testing.T) {
+	acl := connect(t).ACL()
+	templated := []*api.ACLTemplatedPolicy{{TemplateName: "builtin/dns"}}
+	_, _, err := acl.TokenCreate(&api.ACLToken{TemplatedPolicies: templated}, nil)
+	refused(t, err, "templated policies are not part of this registry")
+	rule := &api.ACLBindingRule{AuthMethod: "none", BindVars: &api.ACLTemplatedPolicyVariables{}}
+	_, _, err = acl.BindingRuleCreate(rule, nil)
+	refused(t, err, "cannot find auth method") // the empty field was accepted
+	rule.BindVars.Name = "web"
+	_, _, err = acl.BindingRuleCreate(rule, nil)
+	refused(t, err, "templated policies are not part of this registry")
 }
