@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from registry.cli.command import fails_as
-from registry.client import Client, Response, key_path
+from registry.client import ApiError, Client, Response, key_path
 from registry.errors import RegistryError, Rejected
 
 LOCK_FLAGS = 3304740253564472344
@@ -120,7 +120,11 @@ class LockHolder(Holder):
     def acquire(self, timeout_s: float | None) -> bool:
         deadline, index = Deadline(timeout_s), 0
         while True:
-            entry, index = self._entry(index, deadline.left())
+            try:
+                entry, index = self._entry(index, deadline.left())
+            except ApiError as problem:
+                reason = f"Unexpected response code: {problem.status}"
+                raise Rejected(f"failed to read lock: {reason}") from problem
             if entry and entry["Flags"] != LOCK_FLAGS:
                 raise Rejected("Existing key does not match lock use")
             owner = entry.get("Session")

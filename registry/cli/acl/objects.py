@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from registry.cli.command import CommandError, Invocation, UsageError, fails_as, read_data
+from registry.cli.command import CommandError, Invocation, fails_as, read_data
 from registry.errors import NotFound, Rejected
 from registry.goflags import Flag, switch
 
@@ -124,10 +124,10 @@ def given_fields(call: Invocation, **flags: str) -> Fields:
 
 
 def validate_required(call: Invocation, *flags: str, wording: str = "required") -> None:
-    """Raise `UsageError` for the first of these flags that is empty."""
+    """Raise `CommandError`, with the help text, for the first of these flags that is empty."""
     for flag in flags:
         if not call[flag]:
-            raise UsageError(f"Missing {wording} '-{flag}' flag")
+            raise CommandError(f"Missing {wording} '-{flag}' flag\n{call.command.help()}")
 
 
 def read_text(argument: str, failure: str) -> str:

@@ -16,7 +16,7 @@ from registry.cli.acl.objects import (
     read_text,
     validate_required,
 )
-from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
+from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.goflags import Flag, switch
 
@@ -129,7 +129,7 @@ def _given(call: Invocation) -> Fields:
 def _show(call: Invocation, policy: Fields) -> None:
     # The API omits empty datacenters, but scripts expect the field.
     first = dict.fromkeys(("ID", "Name", "Description", "Rules", "Datacenters"))
-    show(call, first | policy, _lines)
+    show(call, indexes_last(first | policy), _lines)
 
 
 def _values(policy: Fields) -> dict[str, object]:

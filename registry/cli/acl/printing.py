@@ -43,6 +43,11 @@ def _meta(fields: Fields) -> dict[str, object]:
     }
 
 
+def indexes_last(fields: Fields) -> Fields:
+    """The fields in the order that the JSON of policies and roles has."""
+    return dict(sorted(fields.items(), key=lambda item: item[0].endswith("Index")))
+
+
 def labelled(values: Mapping[str, object], width: int = 14) -> list[str]:
     """One line for each value that is not None. The values start at column `width`."""
     return [

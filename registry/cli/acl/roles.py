@@ -15,7 +15,7 @@ from registry.cli.acl.objects import (
     given_fields,
     validate_required,
 )
-from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
+from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command
 
 _FLAGS = (NAME, DESCRIPTION, *LINK_FLAGS, *OUTPUT_FLAGS)
@@ -31,7 +31,7 @@ def create(call: Invocation) -> None:
             "Cannot create a role without specifying -policy-name, -policy-id, "
             "-service-identity, or -node-identity at least once"
         )
-    show(call, ROLE.create(call, _given(call) | links), _lines)
+    _show(call, ROLE.create(call, _given(call) | links))
 
 
 @command("acl role list [options]", *OUTPUT_FLAGS)
@@ -47,7 +47,7 @@ def read(call: Invocation) -> None:
         role = ROLE.read(call, call["name"], by_name=True)
     else:
         role = ROLE.read(call, ROLE.chosen_id(call))
-    show(call, role, _lines)
+    _show(call, role)
 
 
 @command("acl role update [options]", ID, NO_MERGE, *_FLAGS)
@@ -59,7 +59,7 @@ def update(call: Invocation) -> None:
     role = ROLE.kept_fields(call, role_id) | _given(call)
     for name, links in given_links(call).items():
         role[name] = merged(role.get(name), links)
-    show(call, ROLE.update(call, role_id, role), _lines)
+    _show(call, ROLE.update(call, role_id, role))
 
 
 @command("acl role delete [options]", ID, NAME)
@@ -70,6 +70,10 @@ def delete(call: Invocation) -> None:
 
 def _given(call: Invocation) -> Fields:
     return given_fields(call, Name="name", Description="description")
+
+
+def _show(call: Invocation, role: Fields) -> None:
+    show(call, indexes_last(role), _lines)
 
 
 def _lines(role: Fields, meta: Mapping[str, object]) -> list[str]:
