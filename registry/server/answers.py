@@ -152,7 +152,7 @@ async def fail_over(server: Server, call: calls.FailoverCall) -> Execution:
 async def bootstrap_acl(server: Server, call: calls.AclBootstrapCall) -> Token:
     if server.duties.acl is None:
         raise Rejected("ACL support disabled")
-    return await server.duties.acl.bootstrap()
+    return await server.duties.acl.bootstrap(call)
 
 
 async def acl_replication(server: Server, call: calls.AclReplicationCall) -> AclReplicationStatus:

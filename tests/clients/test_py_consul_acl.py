@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import consul
 import pytest
-from consul.exceptions import ACLPermissionDenied, BadRequest
+from consul.exceptions import ACLPermissionDenied, BadRequest, ConsulException
 
 from registry.testing.process import AgentProcess
 from support.issuer import Issuer
@@ -21,6 +21,8 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[consul.Consul]:
     with AgentProcess(tmp_path_factory.mktemp("agent"), config=config) as agent:
         client = consul.Consul(host="127.0.0.1", port=agent.ports["http"], token=SECRET)
         with client.http.session:
+            with pytest.raises(ConsulException, match="not a valid UUID"):
+                client.acl.bootstrap("anonymous")
             assert client.acl.bootstrap(SECRET)["SecretID"] == SECRET
             yield client
 

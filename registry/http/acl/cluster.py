@@ -7,8 +7,15 @@ from typing import Final
 from registry.http.acl.common import AclRoutes
 from registry.http.acl.views import TokenObject, time_text, token_view
 from registry.http.api import ApiRequest
+from registry.http.bodies import UNDECODABLE, decode_json, json_body
 from registry.http.operations import Refusal, rejections
 from registry.http.params import DATACENTER
+from registry.http.shapes.body_readers import (
+    BodyError,
+    fields_of,
+    object_schema,
+    read_fields,
+)
 from registry.http.shapes.views import View, derived_from
 from registry.server.rpc.calls import AclBootstrapCall, AclReplicationCall
 from registry.values.acl import AclReplicationStatus
@@ -28,10 +35,23 @@ class AclReplicationObject(View, frozen=True):
     last_error_ms: str
 
 
-@routes.put("/v1/acl/bootstrap", _DONE, *rejections("Invalid bootstrap reset …"))
+_BOOTSTRAP_FIELDS: Final = fields_of(AclBootstrapCall, "hop")
+
+
+@routes.put(
+    "/v1/acl/bootstrap",
+    json_body(object_schema(_BOOTSTRAP_FIELDS), required=False),
+    _DONE,
+    *rejections("Invalid bootstrap reset …", "Invalid Token: …"),
+)
 async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
     """Create the first management token."""
-    token = await request.agent.backend.ask(AclBootstrapCall())
+    body = decode_json(await request.body() or b"{}") or {}
+    try:
+        given = read_fields(body, _BOOTSTRAP_FIELDS, "BootstrapRequest")
+    except BodyError as problem:
+        raise UNDECODABLE.error(problem) from None
+    token = await request.agent.backend.ask(AclBootstrapCall(**given))
     return BootstrapTokenObject.of(token_view(token), id=token.secret_id)
 
 

@@ -39,6 +39,7 @@ routes = AclRoutes()
 ACCESSOR: Final = argument("accessor", "The token's accessor.", "Bad request: Missing token ID")
 _BY_ROLE: Final = Parameter("role", "List only those that link the role with this id.")
 _BY_METHOD: Final = Parameter("authmethod", "List only those that this auth method made.")
+_BY_SERVICE: Final = Parameter("servicename", "List only those with this service identity.")
 _CLONE: Final = "/clone"
 
 _BAD_BODY: Final = Refusal(400, "Bad request: Token decoding failed: …")
@@ -123,11 +124,17 @@ async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     return await answer_one(request, GetOwnToken(secret=request.token), token_view)
 
 
-@routes.get("/v1/acl/tokens", *READ, BY_POLICY, _BY_ROLE, _BY_METHOD)
+@routes.get("/v1/acl/tokens", *READ, BY_POLICY, _BY_ROLE, _BY_METHOD, _BY_SERVICE)
 async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
     """List the tokens, without their secrets."""
     policy, role, method = (each.of(request) for each in (BY_POLICY, _BY_ROLE, _BY_METHOD))
-    query = ListTokens(at_ms=now_ms(), policy=policy, role=role, auth_method=method)
+    query = ListTokens(
+        at_ms=now_ms(),
+        policy=policy,
+        role=role,
+        auth_method=method,
+        service=_BY_SERVICE.of(request),
+    )
     return await answer(request, query, listed_token_view)
 
 

@@ -49,15 +49,18 @@ class AclDuties:
             group.create_task(secondary.replication.run() if secondary else self._keep_set_up())
             group.create_task(self._reap())
 
-    async def bootstrap(self) -> Token:
+    async def bootstrap(self, call: AclBootstrapCall) -> Token:
         """Create the first management token, or another one if the reset file has the index."""
         if (secondary := self._server.secondary) is not None:
-            return await secondary.primary.ask(AclBootstrapCall())
+            return await secondary.primary.ask(
+                AclBootstrapCall(bootstrap_secret=call.bootstrap_secret)
+            )
         await self._server.reads.admit(ReadOptions())
         reader = self._machine.reader
         if not bootstrap_index(reader):
             await self._server.propose(self._setup)  # a configured master token comes first
-        command = BootstrapAcl(reset_index=await asyncio.to_thread(self._reset_index))
+        reset_index = await asyncio.to_thread(self._reset_index)
+        command = BootstrapAcl(reset_index=reset_index, secret=call.bootstrap_secret)
         # Any client can ask, so a refusal must not cost an entry of the log.
         result: Token | Refused = command.refusal(reader) or await self._server.propose(command)
         if isinstance(result, Refused):

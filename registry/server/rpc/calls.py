@@ -252,6 +252,8 @@ class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
     authorize = any_token
     ignores_token = True
 
+    bootstrap_secret: str = ""  # "" = a random one
+
 
 class AclReplicationCall(LeaderCall[AclReplicationStatus], frozen=True, array_like=True):
     """Asks the leader about the replication from the primary datacenter."""

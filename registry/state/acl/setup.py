@@ -14,6 +14,7 @@ from registry.state.acl.tables import (
     token_with_secret,
     with_current_links,
 )
+from registry.state.acl.tokens import ids_error
 from registry.state.base import Refused, Transaction, max_index
 from registry.storage.store import Reader
 from registry.values.acl import (
@@ -75,6 +76,7 @@ class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_onl
     """Create a management token, once. `reset_index` is from the reset file of the leader."""
 
     reset_index: int = 0
+    secret: str = ""  # "" = the leader chooses it
 
     def refusal(self, reader: Reader) -> Refused | None:
         index = bootstrap_index(reader)
@@ -92,5 +94,12 @@ class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_onl
         if refused := self.refusal(tx):
             return refused
         tx.mark_changed(_BOOTSTRAP_INDEX)
-        token = Token(description="Bootstrap Token (Global Management)", policies=MANAGEMENT_LINKS)
-        return save_token(tx, with_current_links(tx, self.completed(token)))
+        token = Token(
+            description="Bootstrap Token (Global Management)",
+            policies=MANAGEMENT_LINKS,
+            secret_id=self.secret,
+        )
+        token = self.completed(token)
+        if self.secret and (error := ids_error(tx, token)):
+            return Refused(error)
+        return save_token(tx, with_current_links(tx, token))

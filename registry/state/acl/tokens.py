@@ -64,7 +64,7 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
 
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.completed(self.token)
-        if error := _ids_error(tx, token) or self._expiry_error():
+        if error := ids_error(tx, token) or self._expiry_error():
             return Refused(error)
         if token.auth_method:
             return Refused("AuthMethod field is disallowed outside of Login")
@@ -96,7 +96,7 @@ def _accessor_error(accessor: str) -> str | None:
     return error and f"Failed acl token lookup by accessor: {error}"
 
 
-def _ids_error(reader: Reader, token: Token) -> str | None:
+def ids_error(reader: Reader, token: Token) -> str | None:
     if error := _accessor_error(token.accessor_id):
         return error
     for field, value in (("AccessorID", token.accessor_id), ("SecretID", token.secret_id)):
@@ -254,6 +254,7 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
     policy: str = ""
     role: str = ""
     auth_method: str = ""
+    service: str = ""
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
         for stored in TOKENS.scan(reader):
@@ -262,6 +263,7 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
                 self.policy.lower() in ("", *(link.id for link in token.policies))
                 and self.role.lower() in ("", *(link.id for link in token.roles))
                 and self.auth_method.lower() in ("", token.auth_method.lower())
+                and self.service in ("", *(one.service_name for one in token.service_identities))
                 and not token.is_expired(self.at_ms)
             ):
                 yield replace(token, secret_id="")
