@@ -66,8 +66,9 @@ class LocalRights:
         check_id = check.id or check.name
         if check_id in self._local.checks:
             self.validate_check_change(check_id)
+        folded = check_id.lower()  # as the catalog compares ids
         # A check with such an id would hide the node's failure, or block another's maintenance.
-        is_reserved = check_id == SERF_CHECK_ID or is_maintenance_id(check_id)
+        is_reserved = folded == SERF_CHECK_ID.lower() or is_maintenance_id(folded)
         if is_reserved and check_id != maintenance_id(check.service_id):
             self._validate_owner("", "write")
 

@@ -50,7 +50,6 @@ class LocalView(Protocol):
 
     services: dict[str, LocalService]
 
-    def has_service(self, service_id: str) -> bool: ...
     def check_views(self) -> Mapping[str, LocalCheck]: ...
     def waiting(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for changes of the service, its checks, and the checks of the node."""

@@ -129,9 +129,6 @@ class LocalState:
     def check_views(self) -> Mapping[str, LocalCheck]:
         return self.checks
 
-    def has_service(self, service_id: str) -> bool:
-        return service_id in self.services
-
     def waiting(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for changes of the service, its checks, and the checks of the node."""
         topics = (("service", service_id), ("checks", service_id), ("checks", ""))

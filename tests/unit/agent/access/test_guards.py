@@ -67,7 +67,7 @@ async def test_a_registration_cannot_take_over_the_records_of_others(agent: Clos
     for taken in (
         "disk",
         "service:s1",
-        "serfHealth",
+        "SERFHEALTH",
         "_node_maintenance",
         "_service_maintenance:s1",
     ):
