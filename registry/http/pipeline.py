@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Mapping
 from functools import cache
 from html import escape
 from typing import Any
+from urllib.parse import unquote
 
 import msgspec
 from starlette.types import Receive, Scope, Send
@@ -330,15 +331,19 @@ def _metric_name(method: str, pattern: str) -> str:
 def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
     """Describe a request for the log. Hide ACL tokens, in the query and in ACL paths."""
     url = incoming.raw_path.decode("latin-1")
-    if incoming.query:
-        url += "?" + incoming.query.decode("latin-1")
-    for token in request.query.get_all("token"):
-        url = url.replace(token, "<hidden>") if token else url + "<hidden>"
     if request.pattern.startswith("/v1/acl/") and request.argument:
-        url = url.replace(request.argument.partition("/")[0], "<hidden>")
+        url = f"{request.pattern}<hidden>"
+    if incoming.query:
+        url += "?" + "&".join(
+            map(_without_token, re.split("[&;]", incoming.query.decode("latin-1")))
+        )
     if len(url) > _SHOWN_URL_MAX:
         url = f"{url[:_SHOWN_URL_MAX]}…({len(url)} characters)"
     return f"method={request.method} url={url} from={format_address(incoming.client)}"
+
+
+def _without_token(parameter: str) -> str:
+    return "token=<hidden>" if unquote(parameter.partition("=")[0]) == "token" else parameter
 
 
 def _quoted(text: str) -> str:

@@ -302,6 +302,7 @@ async def test_request_lines_hide_tokens(
 ) -> None:
     with caplog.at_level("DEBUG", "registry.http"):
         await client.get("/v1/kv/a?token=s3cret&raw")
+        await client.get("/v1/acl/info/s3cret%3D?%74oken=s3cret%3D")
         await client.get("/v1/acl/token/11111111-2222-3333-4444-555555555555")
     text = caplog.text
     assert "s3cret" not in text
