@@ -7,7 +7,7 @@ import http.client
 import os
 import socket
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 from urllib.parse import quote, urlsplit
@@ -164,12 +164,18 @@ def _tls_context(settings: Settings) -> Any:
     ca_path = settings.ca_path or environment("CAPATH") or None
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
+        # OpenSSL finds only files that are named by the hash of their subject.
+        for folder, _, names in os.walk(ca_path) if ca_path else ():
+            for name in names:
+                with suppress(ssl.SSLError):  # not a certificate
+                    context.load_verify_locations(os.path.join(folder, name))
         if environment("HTTP_SSL_VERIFY").lower() in ("0", "f", "false"):
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         if certificate := settings.client_cert or environment("CLIENT_CERT"):
             key = settings.client_key or environment("CLIENT_KEY") or None
-            context.load_cert_chain(certificate, key)
+            context.load_cert_chain(certificate, key, password="")
     except OSError as problem:
         raise ConfigError(f"TLS files cannot be used: {problem}") from problem
     return context

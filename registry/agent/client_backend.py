@@ -20,7 +20,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from registry.agent.facade import Backend
-from registry.errors import ConnectionLost, NoLeader, OutcomeUnknown, Overloaded, Unreachable
+from registry.errors import (
+    ConnectionLost,
+    NoLeader,
+    OutcomeUnknown,
+    Overloaded,
+    Rejected,
+    Unreachable,
+)
 from registry.rpc.pool import Pool
 from registry.server.access.bound import BoundBackend
 from registry.server.datacenters import RemoteBackend
@@ -29,9 +36,11 @@ from registry.server.rpc.calls import (
     CommandCall,
     DatacentersCall,
     DatacenterServers,
+    KeysCall,
     QueryCall,
     with_token,
 )
+from registry.server.rpc.connection_rules import KEYS_NEED_KEY
 from registry.server.rpc.forwarding import Hold
 from registry.server.rpc.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult
@@ -183,6 +192,8 @@ class ClientBackend:
             try:
                 connection = await hold.spend(self._pool.connect(server))
                 assert connection is not None, "without a limit of its own, it returns or raises"
+                if isinstance(call, KeysCall) and call.key and not connection.has_gossip_key:
+                    raise Rejected(KEYS_NEED_KEY)
                 async with asyncio.timeout(limit_s):
                     return await call.send(with_token(connection, token))
             except NoLeader:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.client_backend import ClientBackend
+from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pools import Pools
@@ -28,7 +29,8 @@ from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.rpc.pool import Pool
+from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import Hello
 from registry.server.access.gate import Gate
@@ -66,13 +68,18 @@ class AgentRole:
 
     backend: Backend
     datacenters: Datacenters
+    security: RpcSecurity
 
     async def run(self) -> None:
         """Serve until cancelled. Raises errors after which the process must end."""
         raise NotImplementedError
 
     def use_pools(self, pools: Pools) -> None:
-        """Start using the members of the pools, which are running now."""
+        """Start using the members and the keys of the pools, which are running now."""
+        self.security.lan_keys = pools.lan.keys
+        if pools.wan is not None:
+            self.security.wan_keys = pools.wan.keys
+        self.security.keys_loaded.set()
 
     def member_changed(self, member: Member) -> None:
         """Handle a change of a member in the LAN pool; must not block."""
@@ -81,7 +88,11 @@ class AgentRole:
         """Update after the contributions of plugins changed."""
 
     def configure(self, agent: AgentFacade) -> None:
-        """Apply reloaded settings."""
+        """Apply reloaded settings, and read the certificate files again."""
+        try:
+            self.security.rules = security_rules(agent.config)
+        except ConfigError as problem:  # the files were valid when the reload began
+            logger.error("the certificate for RPC is not renewed: error=%s", problem)
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership to another server while the front ends still serve.
@@ -106,8 +117,12 @@ class ClientRole(AgentRole):
         self._datacenter = config.datacenter
         self._pools: Pools | None = None
         self._is_update_due = False
+        self.security = RpcSecurity(security_rules(config))
         self.backend = self.datacenters = ClientBackend(
-            Pool(Hello(datacenter=config.datacenter, node=config.node_name)),
+            Pool(
+                Hello(datacenter=config.datacenter, node=config.node_name),
+                RpcPoolSettings(security=self.security),
+            ),
             hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
             rate=config.limits.rpc_rate,
             burst=config.limits.rpc_max_burst,
@@ -118,6 +133,7 @@ class ClientRole(AgentRole):
         await self.backend.run()
 
     def use_pools(self, pools: Pools) -> None:
+        super().use_pools(pools)
         self._pools = pools
         pools.ask_server_for_keys = self.backend.ask
         self._update()
@@ -145,6 +161,7 @@ class ClientRole(AgentRole):
         self.backend.set_servers(alive)
 
     def configure(self, agent: AgentFacade) -> None:
+        super().configure(agent)
         limits = agent.config.limits  # they apply only to client agents
         self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
 
@@ -171,6 +188,7 @@ class ServerRole(AgentRole):
             self._store.close()
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
+        self.security = self.server.network.rpc.security
         self.server.count = metrics.count
         self.server.count_query = metrics.counter("rpc.query").add
         self.server.network.rpc.count = metrics.count
@@ -182,6 +200,7 @@ class ServerRole(AgentRole):
         await self.server.run()
 
     def use_pools(self, pools: Pools) -> None:
+        super().use_pools(pools)
         self.server.attach(pools, pools.wan)
         self.server.on_fire = lambda name, payload: pools.lan.user_event(PREFIX + name, payload)
         self.server.on_keys = pools.change_keys
@@ -285,7 +304,7 @@ def _make_server(
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
         recover_from_file(data_dir / "raft", store, machine, node_id)
-    network = ServerNetwork(network_settings(config, node_id))
+    network = ServerNetwork(network_settings(config, node_id, RpcSecurity(security_rules(config))))
     driver = RaftDriver(
         server_id=node_id,
         store=store,
@@ -365,7 +384,9 @@ def _gate(config: AgentConfig, machine: StateMachine) -> Gate | None:
     )
 
 
-def network_settings(config: AgentConfig, node_id: str) -> NetworkSettings:
+def network_settings(
+    config: AgentConfig, node_id: str, security: RpcSecurity | None = None
+) -> NetworkSettings:
     """Return the addresses of a server's RPC listener, and its limits."""
     return NetworkSettings(
         datacenter=config.datacenter,
@@ -377,7 +398,9 @@ def network_settings(config: AgentConfig, node_id: str) -> NetworkSettings:
         rpc=RpcServerSettings(
             handshake_timeout_s=config.limits.rpc_handshake_timeout_ns / SECOND,
             connections_per_address_max=config.limits.rpc_max_conns_per_client,
+            security=security,
         ),
+        pool=RpcPoolSettings(security=security),
     )
 
 

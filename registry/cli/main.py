@@ -95,6 +95,8 @@ COMMANDS = {
     "snapshot inspect": ("snapshot", "Verify and describe a snapshot file"),
     "snapshot restore": ("snapshot", "Replace the state with a snapshot file"),
     "snapshot save": ("snapshot", "Save the state into a file"),
+    "tls ca create": ("tls.create", "Create a certificate authority"),
+    "tls cert create": ("tls.create", "Create a certificate for an agent or a client"),
     "validate": ("local", "Check configuration files"),
     "version": ("local", "Show the version"),
     "watch": ("watch", "Print a view once, or run a program on each change"),
@@ -117,6 +119,9 @@ GROUPS = {
     "plugins": "Show, test and create plugins",
     "services": "Work with an agent's services",
     "snapshot": "Save, inspect and restore the state of the servers",
+    "tls": "Create certificates",
+    "tls ca": "Create certificate authorities",
+    "tls cert": "Create certificates that an authority has signed",
 }
 
 #: The largest number of words in the name of a command or group.

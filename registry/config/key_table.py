@@ -60,10 +60,7 @@ auto_config.authorization.static.expiration_leeway duration
 auto_config.authorization.static.not_before_leeway duration
 auto_config.authorization.static.clock_skew_leeway duration
 config_entries.bootstrap opens
-auto_encrypt.tls bool
-auto_encrypt.dns_san strings
-auto_encrypt.ip_san strings
-auto_encrypt.allow_tls bool
+tls open
 connect.enabled bool
 connect.ca_provider string
 connect.ca_config open

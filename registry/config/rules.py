@@ -19,6 +19,12 @@ from typing import Any
 from msgspec.structs import asdict
 
 from registry.config.definition_rules import dns_warnings
+from registry.config.encryption import (
+    auto_encrypt_errors,
+    certificate_name_errors,
+    encryption_warnings,
+    tls_errors,
+)
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
 from registry.config.mistakes import KeyProblem, Mistakes
@@ -41,6 +47,7 @@ FRAMING_HEADERS = ("content-length", "transfer-encoding")
 ENCRYPT_KEY_LENGTHS = (16, 24, 32)
 RECONNECT_TIMEOUT_NS_MIN = 8 * HOUR
 RAFT_MULTIPLIER_MAX = 10
+VALUE_BYTES_MAX = 1 << 20
 #: Lowest and highest supported version of the RPC protocol.
 PROTOCOLS = (2, 3)
 #: Where a server of HashiCorp Consul keeps its log, by version.
@@ -60,6 +67,7 @@ def validate_host(config: AgentConfig) -> None:
     mistakes = _broken(config, _foreign_data, _secrets_file)
     with mistakes.collect():
         server_context(config)
+        _broken(config, certificate_name_errors).raise_any()
     mistakes.raise_any()
 
 
@@ -282,12 +290,14 @@ def _socket_mode(config: AgentConfig) -> _Errors:
         yield "unix_sockets.mode", f"unix_sockets.mode: {mode!r} is not octal"
 
 
-def _certificates(config: AgentConfig) -> _Errors:
-    if bool(config.cert_file) != bool(config.key_file):
-        key, other = ("key_file", "cert_file") if config.key_file else ("cert_file", "key_file")
-        yield key, f"{key} needs {other}"
-    if config.verify_incoming_https and not (config.ca_file or config.ca_path):
-        yield "verify_incoming_https", "verify_incoming_https needs ca_file or ca_path"
+def _limits(config: AgentConfig) -> _Errors:
+    keys = ("limits.https_handshake_timeout", "limits.rpc_handshake_timeout")
+    for key, time_ns in _values(config, *keys):
+        if time_ns <= 0:
+            yield key, f"{key} must be above zero"
+    if config.limits.kv_max_value_size > VALUE_BYTES_MAX:
+        key = "limits.kv_max_value_size"
+        yield key, f"{key} cannot be above {VALUE_BYTES_MAX}: a Raft entry holds no larger value"
 
 
 def _log_level(config: AgentConfig) -> _Errors:
@@ -347,7 +357,9 @@ _RULES: tuple[_Rule, ...] = (
     _alt_domain,
     _prefix_filter,
     _socket_mode,
-    _certificates,
+    tls_errors,
+    auto_encrypt_errors,
+    _limits,
     _log_level,
     _domains,
     _response_headers,
@@ -381,6 +393,7 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
             "enable_script_checks without ACLs and without allow_write_http_from lets every client"
             " that reaches the HTTP port run programs here; use enable_local_script_checks"
         )
+    yield from encryption_warnings(config)
     yield from dns_warnings("node name", config.node_name)
     for rule in config.telemetry.prefix_filter:
         if rule[:1] not in ("+", "-"):

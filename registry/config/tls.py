@@ -1,10 +1,15 @@
-"""TLS contexts for the HTTPS API, from the configuration."""
+"""TLS contexts for the HTTPS API and the server port, from the configuration.
+
+Each function reads the current files, and raises `KeyProblem` that names an unusable one. A context
+has no certificate if none is configured.
+"""
 
 from __future__ import annotations
 
 import re
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from registry.config.mistakes import KeyProblem
@@ -19,29 +24,68 @@ VERSIONS = {
 
 
 def server_context(config: AgentConfig) -> ssl.SSLContext:
-    """Return a context from the current files; it has no certificate if none is configured.
+    """Return the context of the HTTPS API."""
+    verifies = config.verify_incoming or config.verify_incoming_https
+    return accepting_context(config, verifies=verifies)
 
-    Raises `KeyProblem` that names the file.
+
+def accepting_context(
+    config: AgentConfig, *, verifies: bool, authority: str = ""
+) -> ssl.SSLContext:
+    """Return the context of a listener. With `verifies`, callers need a certificate.
+
+    `authority` is a certificate in PEM form to trust instead of `ca_file` and `ca_path`.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = VERSIONS.get(config.tls_min_version, ssl.TLSVersion.TLSv1_2)
+    context = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config, authority)
     if not config.tls_prefer_server_cipher_suites:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
+    if verifies:
+        context.verify_mode = ssl.CERT_REQUIRED
+        # A resumed session shows no certificate, so it would outlive a removed authority.
+        context.options |= ssl.OP_NO_TICKET
+        context.num_tickets = 0
+    return context
+
+
+def dialling_context(config: AgentConfig) -> ssl.SSLContext:
+    """Return the context for connections to servers. The caller checks the server's name."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    return _context(context, config)
+
+
+def issued_file(config: AgentConfig) -> Path:
+    """Return the file with the key and the certificate that `auto_encrypt` has fetched."""
+    return Path(config.data_dir, "auto_encrypt", "agent.pem")
+
+
+def _context(context: ssl.SSLContext, config: AgentConfig, authority: str = "") -> ssl.SSLContext:
+    context.minimum_version = VERSIONS.get(config.tls_min_version, ssl.TLSVersion.TLSv1_2)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca_file may hold an intermediate
     for key in ("cert_file", "key_file", "ca_file"):
         _validate_readable(key, getattr(config, key))
     if config.cert_file:
         _load_certificate(context, config.cert_file, config.key_file)
-    for key in ("ca_file", "ca_path"):
-        try:
-            load_authorities(context, getattr(config, key))
-        except (OSError, ssl.SSLError) as problem:
-            where = getattr(config, key)
-            raise KeyProblem(key, f"{key}: no certificates in PEM form: {where}") from problem
+    elif config.auto_encrypt.tls:
+        with suppress(OSError):  # missing or damaged: the agent fetches a new one at each start
+            context.load_cert_chain(issued_file(config), password="")
+    if authority:
+        context.load_verify_locations(cadata=authority)
+    else:
+        _load_configured_authorities(context, config)
     if config.tls_cipher_suites:
         _limit_ciphers(context, config.tls_cipher_suites.replace(" ", "").split(","))
-    if config.verify_incoming_https:
-        context.verify_mode = ssl.CERT_REQUIRED
     return context
+
+
+def _load_configured_authorities(context: ssl.SSLContext, config: AgentConfig) -> None:
+    for key in ("ca_file", "ca_path"):
+        where = getattr(config, key)
+        try:
+            load_authorities(context, where)
+        except OSError as problem:
+            raise KeyProblem(key, f"{key}: no certificates in PEM form: {where}") from problem
 
 
 def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:

@@ -16,23 +16,25 @@ from registry.config.key_table import KEYS, OLD_NAMES
 from registry.config.mistakes import KeyProblem
 from registry.config.values import AgentConfig
 
-_NO_TLS = (
-    "agents do not use TLS among themselves yet, so this key would protect nothing; remove it, and"
-    " keep the ports of the cluster in a private network"
+_NO_AUTO_CONFIG = (
+    "servers do not hand out configuration; use auto_encrypt for certificates, and give each agent"
+    " its token and the gossip key"
+)
+_NO_TLS_BLOCK = (
+    "this block is not read; write ca_file, cert_file, key_file, verify_incoming, verify_outgoing,"
+    " verify_server_hostname and tls_min_version at the top level"
 )
 _ACL_OFF = "access control is off"
 _NO_SINK = "metrics are not sent there; let Prometheus fetch them, or a plugin send them"
 
 #: Keys that are rejected if they are set, and the reason.
 REFUSED = {
-    "auto_config.enabled": _NO_TLS,
-    "auto_encrypt.allow_tls": _NO_TLS,
-    "auto_encrypt.tls": _NO_TLS,
-    "server_name": _NO_TLS,
-    "verify_incoming": f"{_NO_TLS}; for the HTTPS API there is verify_incoming_https",
-    "verify_incoming_rpc": _NO_TLS,
-    "verify_outgoing": _NO_TLS,
-    "verify_server_hostname": _NO_TLS,
+    **{
+        path: _NO_AUTO_CONFIG
+        for path, key in KEYS.items()
+        if path.startswith("auto_config.") and not key.members
+    },
+    "tls": _NO_TLS_BLOCK,
 }
 
 #: Patterns of keys that have no effect, and the reason.
@@ -59,8 +61,6 @@ def refused_keys(written: Mapping[str, Any]) -> Iterator[KeyProblem]:
     """
     for path in sorted(written.keys() & REFUSED.keys()):
         if not written[path]:
-            continue
-        if path == "server_name" and written[path] == written.get("node_name"):
             continue
         yield KeyProblem(path, f"{path}: {REFUSED[path]}")
 

@@ -69,6 +69,13 @@ class Addresses(Struct, frozen=True):
     grpc: Annotated[str, MESH] = ""
 
 
+class AutoEncrypt(Struct, frozen=True):
+    tls: bool = False  # a client agent fetches its certificate from the servers
+    dns_san: Annotated[tuple[str, ...], flat("AutoEncryptDNSSAN")] = ()
+    ip_san: Annotated[tuple[str, ...], flat("AutoEncryptIPSAN")] = ()
+    allow_tls: bool = False  # a server issues such certificates, and accepts them
+
+
 class AutopilotConfig(Struct, frozen=True):
     cleanup_dead_servers: bool = True
     last_contact_threshold_ns: int = 200 * MILLISECOND
@@ -244,6 +251,7 @@ class AgentConfig(Struct, frozen=True):
     advertise_addr_wan_ipv4: str = ""
     #: Consul documents this key but rejects it, and uses `advertise_addr_ipv6` in its place.
     advertise_addr_wan_ipv6: Annotated[str, NO_KEY] = ""
+    auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
     autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()
     bind_addr: str = "0.0.0.0"
     bootstrap: bool = False
@@ -353,6 +361,8 @@ class AgentConfig(Struct, frozen=True):
 
     # Keys that Consul does not have.
     dev_mode: Annotated[bool, NO_KEY] = False  # -dev
+    #: Whether calls between agents require the gossip key, if there is one.
+    encrypt_verify_rpc: Annotated[bool, RELOADS] = True
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()

@@ -103,7 +103,7 @@ class HttpServer:
         config = self.agent.config
         if bool(config.cert_file) != bool(config.key_file):
             raise ConfigError("HTTPS needs both cert_file and key_file", field="ports.https")
-        if not config.cert_file:
+        if not config.cert_file and not config.auto_encrypt.tls:
             logger.warning("HTTPS refuses every connection: cert_file and key_file are not set")
         context = self._tls = server_context(config)
 

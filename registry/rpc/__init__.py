@@ -8,4 +8,5 @@ text and fields (`faults`).
 
 Start at `stream`, the protocol without a socket. `connection` and `server` run it on sockets.
 `pool` keeps one connection per peer, and pauses before it dials a failed peer again (`backoff`).
+`security` says what protects the connections, and `encryption` does it.
 """

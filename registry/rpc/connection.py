@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from registry.errors import ConnectionLost, RemoteProtocolError, Unreachable
 from registry.rpc import stream
 from registry.rpc.faults import error_of
+from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import AnyFrame, ConnectionLimits, Hello, Side, Stream, StreamPhase
+
+if TYPE_CHECKING:
+    from registry.rpc.encryption.channel import Channel
 
 logger = logging.getLogger("registry.rpc")
 
@@ -25,6 +29,12 @@ class Declined(Unreachable):
     """The peer is up but refuses the connection, and says why."""
 
 
+class HandshakeFailed(Declined):
+    """One side did not accept the certificate or the gossip key of the other."""
+
+    CLOSED = "it closed the connection in the handshake; compare the TLS settings and gossip keys"
+
+
 class NoGreeting(Unreachable):
     """The peer closed the connection instead of sending Hello. A Consul server always does this."""
 
@@ -34,8 +44,17 @@ class NoGreeting(Unreachable):
 class Connection(asyncio.Protocol):
     """One connection, created by `dial`. It belongs to the event loop that created it."""
 
-    def __init__(self, address: str, hello: Hello, limits: ConnectionLimits | None = None) -> None:
+    def __init__(
+        self,
+        address: str,
+        hello: Hello,
+        limits: ConnectionLimits | None = None,
+        channel: Channel | None = None,
+    ) -> None:
         self.address = address
+        self._channel = channel
+        self.is_encrypted = channel is not None and channel.is_encrypted
+        self.has_gossip_key = channel is not None and channel.has_gossip_key
         self._loop = asyncio.get_running_loop()
         self._stream = Stream(Side.DIALLER, hello, limits)
         self._transport: asyncio.Transport | None = None
@@ -152,9 +171,13 @@ class Connection(asyncio.Protocol):
         self.heard_at = self._loop.time()
         self._pinged_at = None
         try:
-            frames = self._stream.receive(data)
+            frames = self._stream.receive(self._channel.receive(data) if self._channel else data)
         except RemoteProtocolError as problem:
-            logger.warning("peer broke the protocol: peer=%s error=%s", self.address, problem)
+            if self.is_encrypted and not self.opened.done():
+                self._reason = str(problem)
+                self._fail_opening(HandshakeFailed)
+            else:
+                logger.warning("peer broke the protocol: peer=%s error=%s", self.address, problem)
             self._end(str(problem))
             return
         for frame in frames:
@@ -166,8 +189,8 @@ class Connection(asyncio.Protocol):
             # Any other error is a TCP timeout: the peer is silent, and it is not known why.
             self.ended_by_peer = problem is None or isinstance(problem, ConnectionError)
         if self.ended_by_peer and not self.opened.done():
-            self._reason = NoGreeting.REASON
-            self._fail_opening(NoGreeting)
+            self._reason = HandshakeFailed.CLOSED if self.is_encrypted else NoGreeting.REASON
+            self._fail_opening(HandshakeFailed if self.is_encrypted else NoGreeting)
         self._end(str(problem) if problem else "the peer closed it")
 
     def pause_writing(self) -> None:
@@ -202,7 +225,10 @@ class Connection(asyncio.Protocol):
             self._end(self._reason)
 
     def _flush(self) -> None:
-        if self._transport is not None and (data := self._stream.data_to_send()):
+        if self._transport is None:
+            return
+        data = self._stream.data_to_send()
+        if data := self._channel.send(data) if self._channel else data:
             self._transport.write(data)
 
     def _end(self, reason: str) -> None:
@@ -238,14 +264,34 @@ async def dial(
     *,
     limits: ConnectionLimits | None = None,
     timeout_s: float = 5.0,
+    security: RpcSecurity | None = None,
 ) -> Connection:
     """Connect to `address` ("ip:port"). Returns the connection after both sides have said Hello.
 
     Raises `Unreachable`.
     """
+    if security is None or not security.rules.protects_dialling:
+        return await _open(Connection(address, hello, limits), timeout_s)
+    from registry.rpc.encryption.channel import dialling_channels  # late: it is optional
+
+    await security.wait_for_keys()
+    failure: Unreachable | None = None
+    try:
+        for channel in dialling_channels(security, hello.datacenter):
+            try:
+                return await _open(Connection(address, hello, limits, channel), timeout_s)
+            except (HandshakeFailed, NoGreeting) as problem:
+                failure = failure or problem
+    except RemoteProtocolError as problem:  # our own TLS settings allow no handshake
+        failure = HandshakeFailed(address, str(problem))
+    security.rejected.set()
+    raise failure or HandshakeFailed(address, "this agent lacks ca_file or the gossip key")
+
+
+async def _open(connection: Connection, timeout_s: float) -> Connection:
+    address = connection.address
     host, _, port = address.rpartition(":")
     loop = asyncio.get_running_loop()
-    connection = Connection(address, hello, limits)
     try:
         async with asyncio.timeout(timeout_s):
             await loop.create_connection(lambda: connection, host.strip("[]"), int(port))

@@ -18,7 +18,8 @@ from functools import partial
 
 from registry.errors import NoLeader, RegistryError, Unreachable
 from registry.rpc.backoff import MAX_S, Backoff
-from registry.rpc.connection import Connection, NoGreeting, dial
+from registry.rpc.connection import Connection, HandshakeFailed, NoGreeting, dial
+from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
 
 logger = logging.getLogger("registry.rpc")
@@ -46,6 +47,7 @@ class RpcPoolSettings:
     #: The longest pause after failed attempts to reach a peer.
     backoff_max_s: float = MAX_S
     limits: ConnectionLimits = field(default_factory=ConnectionLimits)
+    security: RpcSecurity | None = None
 
 
 Dial = Callable[[str], Awaitable[Connection]]
@@ -59,6 +61,8 @@ class _Peer:
     revived: asyncio.Event = field(default_factory=asyncio.Event)
     #: How often in a row it closed the connection without a Hello.
     missing_hellos: int = 0
+    #: Why the last attempt failed, if it failed in the handshake of TLS or of the gossip key.
+    handshake_error: str = ""
 
 
 class Pool:
@@ -77,7 +81,11 @@ class Pool:
         self._settings = settings = settings or RpcPoolSettings()
         self._random = rng or random.Random()
         self._dial_peer = dial_peer or partial(
-            dial, hello=hello, limits=settings.limits, timeout_s=settings.connect_timeout_s
+            dial,
+            hello=hello,
+            limits=settings.limits,
+            timeout_s=settings.connect_timeout_s,
+            security=settings.security,
         )
         self._clock = clock or (lambda: asyncio.get_running_loop().time())
         self._peers: dict[str, _Peer] = {}
@@ -168,10 +176,17 @@ class Pool:
             if peer.missing_hellos >= MISSING_HELLOS_MAX
         ]
         if not other_protocol:
-            return NoLeader()
+            errors = (peer.handshake_error for peer in self._peers.values())
+            return NoLeader(next(filter(None, errors), ""))
         # A proxy whose server is down behaves the same, so the text also says what was observed.
         names = ", ".join(sorted(other_protocol))
         return NoLeader(f"{names} speaks another protocol (it closes without a greeting)")
+
+    def _report_handshake(self, peer: _Peer, problem: RegistryError) -> None:
+        error = str(problem) if isinstance(problem, HandshakeFailed) else ""
+        if error and not peer.handshake_error:
+            logger.warning("handshake with a server failed: error=%s", error)
+        peer.handshake_error = error
 
     def _count_missing_hellos(self, peer: _Peer, problem: RegistryError) -> None:
         if not isinstance(problem, NoGreeting):
@@ -181,7 +196,7 @@ class Pool:
         if peer.missing_hellos == MISSING_HELLOS_MAX:
             logger.warning(
                 "server speaks another protocol; a Consul server can be in the gossip pool, but not"
-                " in the cluster: peer=%s",
+                " in the cluster; or it requires TLS or a gossip key: peer=%s",
                 problem.address,
             )
 
@@ -209,13 +224,14 @@ class Pool:
             peer.connection = await self._dial_peer(address)
         except RegistryError as problem:
             self._count_missing_hellos(peer, problem)
+            self._report_handshake(peer, problem)
             pause = peer.backoff.failed(self._clock())
             logger.debug(
                 "peer is not reached: peer=%s error=%s pause=%.3f", address, problem, pause
             )
             waiting.set_exception(problem)
         else:
-            peer.missing_hellos = 0
+            peer.missing_hellos, peer.handshake_error = 0, ""
             self._connections.add(peer.connection)
             waiting.set_result(peer.connection)
         finally:

@@ -5,8 +5,9 @@ an error of `registry.errors`, the caller gets that error. It is cancelled when 
 the request or disconnects. If a peer does not read its answers, the server stops reading its
 requests, so that neither side buffers without limit.
 
-Any host may connect. So all unidentified callers together have one limit for the memory that their
-requests take. A caller that was proved to be a server of the cluster (`Identify`) does not count.
+Without `RpcSecurity`, any host may connect. So all unidentified callers together have one limit for
+the memory that their requests take. A caller that was proved to be a server of the cluster
+(`Identify`) does not count.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ import asyncio
 import logging
 import math
 import socket
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from registry.errors import (
     ConfigError,
@@ -26,12 +28,19 @@ from registry.errors import (
     NotFound,
     Overloaded,
     RegistryError,
+    Rejected,
     RemoteProtocolError,
 )
 from registry.rpc import stream
+from registry.rpc.caller import NOT_A_SERVER
+from registry.rpc.caller import Caller as Caller
 from registry.rpc.connection import SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
+from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
+
+if TYPE_CHECKING:
+    from registry.rpc.encryption.channel import AcceptingChannel
 
 logger = logging.getLogger("registry.rpc")
 
@@ -41,28 +50,8 @@ _BACKLOG = 1024
 #: change take minutes, and their callers send them again to another server.
 DRAIN_S = 0.5
 
-#: How many hosts to remember that were logged for speaking another protocol.
+#: How many hosts to remember that were logged as refused.
 LOGGED_HOSTS_MAX = 1000
-
-
-@dataclass(slots=True, eq=False)
-class Caller:
-    """The client of one connection. `hello` is what it says about itself."""
-
-    hello: Hello
-    address: str
-    #: Whether it was proved to be the server that `hello` names.
-    is_identified: bool = False
-    #: Whether it proved with a certificate that it is a server of this datacenter. A call that a
-    #: server relays from another datacenter never has this proof.
-    has_server_certificate: bool = False
-    #: False if this port tells servers by their certificates, and the caller has no such proof.
-    may_be_server: bool = True
-    #: Whether TLS or the gossip key encrypts the connection.
-    is_encrypted: bool = False
-    #: Called when the connection ends, to free what is kept for this caller.
-    on_end: list[Callable[[], None]] = field(default_factory=list)
-
 
 RpcHandler = Callable[[Caller, bytes], Awaitable[bytes]]
 NoticeHandler = Callable[[Caller, bytes], None]
@@ -80,7 +69,7 @@ class RpcServerSettings:
     handshake_timeout_s: float = 5.0
     #: A caller that was silent for this long is gone, as callers ping every few seconds.
     silence_max_s: float = 30.0
-    connections_per_address_max: int = 100
+    connections_per_address_max: int = 100  # 0 or less: no limit
     #: A request that takes longer to arrive ends its connection. Otherwise a caller could occupy
     #: the memory for as long as it sends a byte now and then.
     frame_timeout_s: float = 30.0
@@ -88,6 +77,7 @@ class RpcServerSettings:
     #: partly arrived, and separately to requests that are being answered.
     strangers_bytes_max: int = 64 << 20
     limits: ConnectionLimits = field(default_factory=ConnectionLimits)
+    security: RpcSecurity | None = None
 
 
 class RpcServer:
@@ -103,7 +93,10 @@ class RpcServer:
     ) -> None:
         self.hello = hello
         self.settings = settings or RpcServerSettings()
+        self.security = self.settings.security or RpcSecurity()
         self.handlers: dict[str, RpcHandler] = {}
+        #: The only methods that applicants for a certificate may call.
+        self.applicant_methods: set[str] = set()
         self.notices: dict[str, NoticeHandler] = {}
         #: Called with the name of each metric that increases by one.
         self.count: Callable[[str], None] = lambda name: None
@@ -117,8 +110,8 @@ class RpcServer:
         self._tasks: asyncio.TaskGroup | None = None
         self._sessions: set[_Session] = set()
         self._per_address: Counter[str] = Counter()
-        #: Hosts that were already logged for speaking another protocol.
-        self._logged_hosts: set[str] = set()
+        #: Hosts that were already logged as refused, each with the reason.
+        self._logged_hosts: set[tuple[str, str]] = set()
         self.end_reason = ""
         self._has_ended = False
 
@@ -133,6 +126,11 @@ class RpcServer:
                 raise LocalProtocolError(f"{method} has a handler already")
         self.handlers.update(handlers)
         self.notices.update(notices or {})
+
+    def validate_method(self, caller: Caller, method: str) -> None:
+        """Raise `Rejected` if an applicant for a certificate calls any other method."""
+        if caller.is_applicant and method not in self.applicant_methods:
+            raise Rejected("a caller without a certificate can only ask for one")
 
     def bind(self, host: str, port: int) -> int:
         """Bind the port (0: any) and return it. Raises `ConfigError` if it is not available."""
@@ -155,6 +153,7 @@ class RpcServer:
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
+                await self.security.wait_for_keys()
                 listener = await loop.create_server(lambda: _Session(self), sock=self._socket)
                 try:
                     while True:
@@ -196,7 +195,7 @@ class RpcServer:
         """Add a connection. Returns False if its address already has too many."""
         if self._has_ended:  # accepted before the end, but reported only now
             return False
-        if self._per_address[address] >= self.settings.connections_per_address_max:
+        if 0 < self.settings.connections_per_address_max <= self._per_address[address]:
             logger.warning("too many connections from one address: peer=%s", address)
             return False
         self._per_address[address] += 1
@@ -204,21 +203,14 @@ class RpcServer:
         self.count("rpc.accept_conn")
         return True
 
-    def log_other_protocol(self, host: str) -> None:
-        """Log a caller that speaks another protocol, but only once per host.
-
-        Consul agents call several times a second.
-        """
-        if host in self._logged_hosts:
+    def log_refusal(self, host: str, reason: str) -> None:
+        """Log a refused caller once per host and reason: agents call several times a second."""
+        if (host, reason) in self._logged_hosts:
             return
         if len(self._logged_hosts) >= LOGGED_HOSTS_MAX:
             self._logged_hosts.clear()
-        self._logged_hosts.add(host)
-        logger.warning(
-            "caller speaks another protocol; a Consul agent can be in the gossip pool, but is not"
-            " served: peer=%s",
-            host,
-        )
+        self._logged_hosts.add((host, reason))
+        logger.warning("%s: peer=%s", reason, host)
 
     def count_answered(self, size: int) -> None:
         """Subtract an unidentified caller's request of `size` bytes that was answered."""
@@ -265,6 +257,12 @@ class _Session(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._stream = Stream(Side.ACCEPTOR, server.hello, server.settings.limits)
         self._caller: Caller | None = None
+        self._channel: AcceptingChannel | None = None
+        if server.security.rules.protects_accepting:
+            from registry.rpc.encryption import channel  # late: it is optional
+
+            self._channel = channel.AcceptingChannel(server.security)
+        self._is_outdated = False
         self._entered = False
         self.host = ""
         #: The tasks of the requests that are not answered yet.
@@ -291,9 +289,23 @@ class _Session(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._heard_at = self._loop.time()
         try:
+            data = self._channel.receive(data) if self._channel else data
+        except RemoteProtocolError as problem:
+            self._server.log_refusal(self.host, f"caller is not authenticated: {problem}")
+            self._flush()  # the alert of TLS tells the caller what is wrong
+            self.end()
+        else:
+            self._handle_plain_text(data)
+
+    def _handle_plain_text(self, data: bytes) -> None:
+        try:
             frames = self._stream.receive(data)
         except stream.AnotherProtocol:
-            self._server.log_other_protocol(self.host)
+            self._server.log_refusal(
+                self.host,
+                "caller speaks another protocol; a Consul agent can be in the gossip pool, but is"
+                " not served",
+            )
             self.end()
         except RemoteProtocolError as problem:
             logger.warning("peer broke the protocol: peer=%s error=%s", self.host, problem)
@@ -330,6 +342,12 @@ class _Session(asyncio.Protocol):
         elif now > self._frame_deadline:
             logger.warning("a request did not arrive in time: peer=%s", self.host)
             self.end()
+        elif self._is_outdated:
+            self.end()
+        elif self._caller and self._channel and (why := self._channel.outdated_error(time.time())):
+            # Open requests may finish until the next check. A valid caller connects again.
+            self._is_outdated = True
+            self.say_goodbye(why)
 
     def say_goodbye(self, reason: str) -> None:
         self._stream.goodbye(reason)
@@ -377,19 +395,24 @@ class _Session(asyncio.Protocol):
 
     def _handle_hello(self, hello: Hello) -> None:
         reason = self._server.end_reason or self._server.admit(hello)
+        caller = (
+            self._channel.caller(hello, self.host) if self._channel else Caller(hello, self.host)
+        )
+        if hello.nonce and not caller.may_be_server:
+            reason = reason or NOT_A_SERVER
         if reason:
             # A stopping server refuses every peer, again and again. That deserves no warning.
             level = logging.DEBUG if self._server.end_reason else logging.WARNING
             logger.log(level, "peer refused: peer=%s reason=%s", self.host, reason)
             self._refuse(reason)
         elif hello.nonce and self._server.identify is not None:
-            self._identifying = self._server.spawn(self._identify(hello, self._server.identify))
+            self._identifying = self._server.spawn(self._identify(caller, self._server.identify))
         else:
-            self._welcome(Caller(hello, self.host))
+            self._welcome(caller)
 
-    async def _identify(self, hello: Hello, identify: Identify) -> None:
+    async def _identify(self, caller: Caller, identify: Identify) -> None:
         try:
-            reason = await identify(hello, self.host)
+            reason = await identify(caller.hello, self.host)
         except Exception:
             # The edge of a connection: a bug here must not end the listener for all others.
             logger.exception("identification failed: peer=%s", self.host)
@@ -399,7 +422,8 @@ class _Session(asyncio.Protocol):
         if reason:
             self._refuse(reason)
         else:
-            self._welcome(Caller(hello, self.host, is_identified=True))
+            caller.is_identified = True
+            self._welcome(caller)
             self._flush()
 
     def _refuse(self, reason: str) -> None:
@@ -425,7 +449,7 @@ class _Session(asyncio.Protocol):
     def _handle_notice(self, notice: stream.RpcNotice) -> None:
         assert self._caller is not None, "notices come after Hello"
         handler = self._server.notices.get(notice.method)
-        if handler is None:
+        if handler is None or self._caller.is_applicant:
             logger.debug("unknown notice: peer=%s method=%s", self.host, notice.method)
             return
         try:
@@ -438,6 +462,7 @@ class _Session(asyncio.Protocol):
         assert self._caller is not None, "requests come after Hello"
         self._server.count("rpc.request")
         try:
+            self._server.validate_method(self._caller, request.method)
             handler = self._server.handlers.get(request.method)
             if handler is None:
                 raise NotFound(f"unknown RPC method {request.method!r}")
@@ -459,5 +484,8 @@ class _Session(asyncio.Protocol):
         self._flush()
 
     def _flush(self) -> None:
-        if self._entered and (data := self._stream.data_to_send()):
+        if not self._entered:
+            return
+        data = self._stream.data_to_send()
+        if data := self._channel.send(data) if self._channel else data:
             self._transport.write(data)

@@ -23,7 +23,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from registry.errors import ConnectionLost, NoPath, OutcomeUnknown, Unavailable, Unreachable
-from registry.rpc.pool import Pool
+from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.access.bound import BoundBackend
 from registry.server.members import ServerMember, server_of
@@ -71,6 +71,7 @@ class DatacenterClients:
     hold_timeout_s: float
     #: Called with the name of a counter to increment.
     increment: Callable[[str], None] = lambda name: None
+    settings: RpcPoolSettings | None = None
 
     def __post_init__(self) -> None:
         self._member_name = f"{self.node}.{self.own}"
@@ -160,7 +161,8 @@ class DatacenterClients:
             # The greeting names the expected datacenter, so a server of another one that now has
             # this address is detected. It has no server id, because this server is not a Raft peer
             # of that cluster.
-            path = _Path(Pool(Hello(datacenter, self._member_name)), ServerList(random.Random()))
+            pool = Pool(Hello(datacenter, self._member_name), self.settings)
+            path = _Path(pool, ServerList(random.Random()))
             self._paths[datacenter] = path
             if self._tasks is not None:
                 self._tasks.create_task(path.connections.run(), name=f"rpc-pool-{datacenter}")

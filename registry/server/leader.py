@@ -76,7 +76,7 @@ class LeaderDuties:
         )
         network = server.network
         self._confirmation = Confirmation(
-            network.hello, driver, network.addresses.connected_address
+            network.hello, driver, network.addresses.connected_address, network.rpc.security
         )
         self._confirmation.on_found = self.reconciler.request_pass
         self.reconciler.change_error = self._confirmation.change_error

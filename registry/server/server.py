@@ -159,7 +159,11 @@ class Server:
         facts, hold_s = settings.facts, settings.hold_timeout_s
         self.forwarding = Forwarding(driver, network.pool, self.address_of, hold_s)
         self.datacenters: DatacenterClients = DatacenterClients(
-            facts.datacenter, facts.node_name, hold_s, lambda name: self.count(name)
+            facts.datacenter,
+            facts.node_name,
+            hold_s,
+            lambda name: self.count(name),
+            network.settings.pool,
         )
         #: Called with the name of a counter to increment.
         self.count: Callable[[str], None] = lambda name: None

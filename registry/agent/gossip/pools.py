@@ -15,7 +15,7 @@ from contextlib import suppress
 import msgspec
 
 from registry.agent.gossip.events import NEW_LEADER
-from registry.errors import NotFound, RegistryError, Unavailable
+from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import read_server
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
@@ -174,12 +174,16 @@ class Pools:
     ) -> list[PoolKeys]:
         """Change keys in all pools of the datacenter, the WAN pool first. Empty without
         encryption."""
+        if self.ask_server_for_keys and not self.lan.is_encrypted:
+            return []
         call = KeysCall(operation, key, relay_factor)
         ask = self.ask_server_for_keys
         return await (ask(call, token) if ask else self.change_keys(call))
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Like `keys`, but only in the pools that this agent is in."""
+        if self.lan.is_encrypted and not self.lan.settings.swim.encrypts_outgoing:
+            raise Rejected("gossip would send the keys in plain text; set encrypt_verify_outgoing")
         return [
             await pool.change_keys(call.operation, call.key, call.relay_factor)
             for pool in (self.wan, self.lan)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from registry import COMPATIBLE_VERSION
+from registry.config.encryption import dials_only_tls, encrypts_gossip, requires_certificates
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_address
 
@@ -11,6 +12,9 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
     """Return the settings of this agent, with right-aligned names, and the address of the web
     UI."""
     ports = config.ports
+    # A client agent has no server port, so only its HTTPS API can require certificates.
+    incoming = requires_certificates(config) if config.server else config.verify_incoming
+    outgoing = dials_only_tls(config)
     lines = {
         "Version": f"'{COMPATIBLE_VERSION}'",
         "Node ID": f"'{node_id}'",
@@ -20,8 +24,8 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
         "Client Addr": f"[{config.client_addr}] (HTTP: {ports.http}, HTTPS: {ports.https}, "
         f"gRPC: {ports.grpc}, DNS: {ports.dns})",
         "Cluster Addr": f"{config.advertise_addr} (LAN: {ports.serf_lan}, WAN: {ports.serf_wan})",
-        "Encrypt": f"Gossip: {_yes(bool(config.encrypt))}, TLS-Outgoing: "
-        f"{_yes(config.verify_outgoing)}, TLS-Incoming: {_yes(config.verify_incoming)}",
+        "Encrypt": f"Gossip: {_yes(encrypts_gossip(config))}, TLS-Outgoing: "
+        f"{_yes(outgoing)}, TLS-Incoming: {_yes(incoming)}",
     }
     width = max(map(len, lines)) + 2
     facts = "\n".join(f"{name.rjust(width)}: {value}" for name, value in lines.items())

@@ -30,10 +30,6 @@ _FLAT_INITIALS = _INITIALS | {"kv", "soa", "udp"}
 
 #: Settings of features that are not supported, with the values of an agent that does not use them.
 _ABSENT: Final[Mapping[str, Any]] = {
-    "AutoEncryptAllowTLS": False,
-    "AutoEncryptDNSSAN": [],
-    "AutoEncryptIPSAN": [],
-    "AutoEncryptTLS": False,
     "AutopilotDisableUpgradeMigration": False,
     "AutopilotRedundancyZoneTag": "",
     "AutopilotUpgradeVersionTag": "",

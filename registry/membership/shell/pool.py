@@ -44,6 +44,7 @@ from registry.membership.shell.listeners import EventStream, Listeners
 from registry.membership.shell.live_core import LiveCore, now_ms
 from registry.membership.shell.sockets import PacketInbox, bind
 from registry.membership.shell.streams import Streams
+from registry.membership.swim.crypto import Keyring
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
@@ -58,6 +59,7 @@ class GossipPool:
     def __init__(self, settings: PoolSettings) -> None:
         self.settings = settings
         self.is_encrypted = False
+        self._ring: Keyring | None = None
         self._live = live = LiveCore(settings)
         self._log = live.log
         self._tcp: asyncio.Server | None = None
@@ -76,7 +78,7 @@ class GossipPool:
     async def start(self) -> None:
         """Read the files, bind the port, and be the only member of a pool. Raises `ConfigError`."""
         ring, snapshot = await self._files.read()
-        self.is_encrypted = ring is not None
+        self._ring, self.is_encrypted = ring, ring is not None
         alive = snapshot.state.alive if snapshot else {}
         self._last_addresses = [alive[name] for name in alive if name != self.settings.name]
         udp, tcp = bind(self.settings.bind)
@@ -283,6 +285,10 @@ class GossipPool:
         finally:
             del self._answers[query_id]
             queries.close(query_id)
+
+    def keys(self) -> tuple[bytes, ...]:
+        """Return the encryption keys of this member, primary first."""
+        return self._ring.keys if self._ring else ()
 
     async def change_keys(
         self, operation: KeyOperation, key: bytes = b"", relay_factor: int = 0

@@ -23,6 +23,7 @@ from registry.raft.messages import VotingRole
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import FollowerView
 from registry.rpc.connection import dial
+from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.tasks import task_group
 
@@ -59,6 +60,7 @@ class Confirmation:
     consensus: RaftDriver
     #: Returns the address at which Raft is connected to a server, by id.
     connected_address: Callable[[str], str]
+    security: RpcSecurity | None = None
 
     def __post_init__(self) -> None:
         # Pairs of server id and address. The newest waiting pair is asked first, so that a real
@@ -119,7 +121,9 @@ class Confirmation:
         for number in range(TRIES):
             await asyncio.sleep(number * RETRY_S)
             try:
-                connection = await dial(address, self.hello, timeout_s=ANSWER_S)
+                connection = await dial(
+                    address, self.hello, timeout_s=ANSWER_S, security=self.security
+                )
             except RegistryError as problem:
                 logger.debug("a server of the pool does not answer: error=%s", problem)
             else:

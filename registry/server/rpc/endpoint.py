@@ -13,6 +13,7 @@ from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
 from registry.rpc.server import Caller, RpcHandler
 from registry.server.answers import ANSWERS
 from registry.server.rpc import calls
+from registry.server.rpc.connection_rules import validate_caller
 from registry.server.rpc.kept_pages import KeptPages, new_handle
 from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
@@ -74,15 +75,20 @@ class ServerCalls:
         # A relay in an envelope could pass from datacenter to datacenter without end.
         if sent.method not in self._handlers or sent.method == calls.RelayCall.method:
             raise NotFound(f"unknown RPC method {sent.method!r}")
+        self._server.network.rpc.validate_method(caller, sent.method)
         return await self._handlers[sent.method](caller, sent.body, sent.token)
 
     async def _answer(
         self, kind: type[calls.Call[Any]], caller: Caller, body: bytes, token: str = ""
     ) -> bytes:
-        return calls.encode_answer(await self._server.ask(kind.from_body(body), token))
+        call = kind.from_body(body)
+        validate_caller(caller, call, self._server.network.rpc.security.rules)
+        return calls.encode_answer(await self._server.ask(call, token))
 
     async def write(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.decode(body, calls.WriteCall)
+        if call.hop:
+            caller.validate_server()
         try:
             command = decode_command(call.command)
         except Corrupt as problem:
@@ -93,6 +99,8 @@ class ServerCalls:
 
     async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.decode(body, calls.ReadCall)
+        if call.hop:
+            caller.validate_server()
         try:
             query = decode_query(call.query)
         except Corrupt as problem:
@@ -123,6 +131,8 @@ class ServerCalls:
 
     async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.DumpCall.from_body(body)
+        if call.hop:
+            caller.validate_server()
         if len(self._dumps.get(caller, ())) >= DUMPS_MAX:
             raise Overloaded("too many snapshots are being read by one agent; retry later")
         dump = await self._server.ask(call, token)

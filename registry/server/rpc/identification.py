@@ -76,6 +76,7 @@ class Nonces:
 
     async def vouch(self, caller: Caller, body: bytes) -> bytes:
         """Answer an acceptor's question: one byte for yes, an empty body for no."""
+        caller.validate_server()
         call = decode(body, VouchCall)
         return b"\x01" if self._peers.get(call.nonce) == call.acceptor else b""
 

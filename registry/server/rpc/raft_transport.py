@@ -27,7 +27,7 @@ import msgspec
 from registry.errors import TooLarge, Unreachable
 from registry.raft.messages import AnyMessage, Configuration
 from registry.raft.shell.driver import RaftDriver
-from registry.rpc.connection import Connection, Declined, NoGreeting, dial
+from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
@@ -290,6 +290,7 @@ class RpcTransport:
                 msgspec.structs.replace(self._hello, meant=peer, nonce=nonce),
                 limits=self._settings.limits,
                 timeout_s=self._settings.connect_timeout_s,
+                security=self._settings.security,
             )
         except BaseException:
             self.nonces.expire(nonce)
@@ -303,7 +304,7 @@ class RpcTransport:
     def _report(self, peer: str, problem: Unreachable) -> None:
         """Log an unreachable peer once per address and per reason, not at every attempt."""
         logger.debug("raft peer is unreachable: peer=%s error=%s", peer, problem)
-        if isinstance(problem, NoGreeting):
+        if isinstance(problem, NoGreeting | HandshakeFailed):
             return  # the RPC pool logs it if it continues
         address, reason = self._reported.get(peer, ("", ""))
         is_news = isinstance(problem, Declined) and problem.reason != reason

@@ -1,0 +1,1 @@
+"""Protects the agent's RPC connections: `rules` from the configuration, and `auto_encrypt`."""

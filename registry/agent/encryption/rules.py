@@ -1,0 +1,39 @@
+"""Converts the configuration to the rules for RPC connections."""
+
+from __future__ import annotations
+
+from registry.config.encryption import (
+    dials_only_tls,
+    has_gossip_key,
+    has_server_name,
+    requires_certificates,
+    requires_gossip_key,
+)
+from registry.config.tls import accepting_context, dialling_context
+from registry.config.values import AgentConfig
+from registry.rpc.security import SecurityRules, TlsPurpose
+
+
+def security_rules(config: AgentConfig) -> SecurityRules:
+    """Return the rules, with the certificates that the files have now. Raises `ConfigError`."""
+    auto, has_key = config.auto_encrypt, has_gossip_key(config)
+    verifies = config.server and requires_certificates(config)
+    accepts = config.server and bool(config.cert_file)
+    tells_servers = verifies and (config.verify_server_hostname or has_server_name(config))
+    return SecurityRules(
+        datacenter=config.datacenter,
+        domain=config.domain,
+        dialling=dialling_context(config) if config.ca_file or config.ca_path else None,
+        purpose=TlsPurpose.ISSUED if auto.tls else TlsPurpose.CONFIGURED,
+        dials_only_tls=dials_only_tls(config),
+        verifies_server_name=config.verify_server_hostname or tells_servers,
+        accepting=accepting_context(config, verifies=verifies) if accepts else None,
+        accepts_only_tls=verifies,
+        tells_servers=tells_servers,
+        accepting_applicants=accepting_context(config, verifies=False) if auto.allow_tls else None,
+        has_gossip_key=has_key,
+        dials_only_with_key=has_key
+        and config.encrypt_verify_rpc
+        and config.encrypt_verify_outgoing,
+        accepts_only_with_key=requires_gossip_key(config),
+    )

@@ -1,0 +1,1 @@
+"""The `tls` commands, which write certificate files and need no agent."""

@@ -1,0 +1,37 @@
+"""The client of an accepted connection, and what it has proved."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from registry.errors import Rejected
+from registry.rpc.stream import Hello
+
+NOT_A_SERVER = "this needs the certificate of a server of this datacenter"
+
+
+@dataclass(slots=True, eq=False)
+class Caller:
+    """The client of one connection. `hello` is what it says about itself."""
+
+    hello: Hello
+    address: str
+    #: Whether it was proved to be the server that `hello` names.
+    is_identified: bool = False
+    #: Whether it proved with a certificate that it is a server of this datacenter. A call that a
+    #: server relays from another datacenter never has this proof.
+    has_server_certificate: bool = False
+    #: False if this port tells servers by their certificates, and the caller has no such proof.
+    may_be_server: bool = True
+    #: Whether it proved the gossip key, which then encrypts the connection.
+    has_gossip_key: bool = False
+    #: Whether it has no certificate, and may only ask for one.
+    is_applicant: bool = False
+    #: Called when the connection ends, to free what is kept for this caller.
+    on_end: list[Callable[[], None]] = field(default_factory=list)
+
+    def validate_server(self) -> None:
+        """Raise `Rejected` if the caller's certificate shows that it is not a server."""
+        if not self.may_be_server:
+            raise Rejected(NOT_A_SERVER)

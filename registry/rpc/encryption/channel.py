@@ -1,0 +1,168 @@
+"""Chooses the layers of a connection, and passes bytes through them.
+
+The dialler chooses. The acceptor recognises each layer by its first byte, and ends the connection
+if a required layer is missing. So no byte of an unauthenticated caller reaches the frame decoder.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterator
+
+from registry.errors import RemoteProtocolError
+from registry.rpc.caller import Caller
+from registry.rpc.encryption.key_layer import MARK, KeyLayer
+from registry.rpc.encryption.tls_layer import TlsLayer
+from registry.rpc.security import RpcSecurity, TlsPurpose
+from registry.rpc.stream import Hello, Side
+from registry.values.certificate_names import server_name
+
+_PURPOSES = {purpose.value: purpose for purpose in TlsPurpose}
+
+
+class Channel:
+    """The layers of one connection. `prefix` is sent before them."""
+
+    def __init__(
+        self, tls: TlsLayer | None = None, keyed: KeyLayer | None = None, prefix: bytes = b""
+    ) -> None:
+        self._tls, self._keyed, self._prefix = tls, keyed, prefix
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self._tls is not None or self._keyed is not None
+
+    @property
+    def has_gossip_key(self) -> bool:
+        return self._keyed is not None
+
+    def send(self, data: bytes) -> bytes:
+        """Return the bytes to write for `data`, including those of the handshakes."""
+        for layer in (self._keyed, self._tls):
+            if layer is not None:
+                data = layer.send(data)
+        prefix, self._prefix = self._prefix, b""
+        return prefix + data
+
+    def receive(self, data: bytes) -> bytes:
+        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        for layer in (self._tls, self._keyed):
+            if layer is not None:
+                data = layer.receive(data)
+        return data
+
+
+def dialling_channels(security: RpcSecurity, datacenter: str) -> Iterator[Channel]:
+    """Yield the channels to try for a server of `datacenter`, the best one first.
+
+    There are several only while a layer is configured but not required yet.
+    """
+    rules = security.rules
+    keys = security.lan_keys() if datacenter == rules.datacenter else security.wan_keys()
+    name = server_name(datacenter, rules.domain) if rules.verifies_server_name else ""
+    prefix = b"" if rules.purpose is TlsPurpose.CONFIGURED else bytes([rules.purpose.value])
+    for with_tls in _choices(rules.dialling is not None, rules.dials_only_tls):
+        for with_key in _choices(bool(keys), rules.dials_only_with_key):
+            tls = TlsLayer(rules.dialling, name) if with_tls and rules.dialling else None
+            keyed = KeyLayer(Side.DIALLER, keys) if with_key else None
+            yield Channel(tls, keyed, prefix if tls else b"")
+
+
+def _choices(is_available: bool, is_required: bool) -> Iterator[bool]:
+    if is_available:
+        yield True
+    if not is_required:
+        yield False
+
+
+class AcceptingChannel(Channel):
+    """The layers that a caller has chosen."""
+
+    def __init__(self, security: RpcSecurity) -> None:
+        super().__init__()
+        self._security = security
+        self._knows_tls = self._knows_key = False
+        #: None without TLS.
+        self._purpose: TlsPurpose | None = None
+
+    def caller(self, hello: Hello, host: str) -> Caller:
+        """Return the caller that has said `hello`, with what its handshakes have proved."""
+        rules = self._security.rules
+        is_client = self._purpose in (TlsPurpose.APPLYING, TlsPurpose.ISSUED)
+        names = () if self._tls is None or is_client else self._tls.peer_names
+        # A server that relays a call to another datacenter sends no server id.
+        is_server = bool(hello.server_id) and server_name(rules.datacenter, rules.domain) in names
+        return Caller(
+            hello,
+            host,
+            has_server_certificate=is_server,
+            may_be_server=is_server or not (is_client or rules.tells_servers),
+            has_gossip_key=self.has_gossip_key,
+            is_applicant=self._purpose is TlsPurpose.APPLYING,
+        )
+
+    def send(self, data: bytes) -> bytes:
+        # A stopping server says Goodbye to all callers. An unauthenticated one gets nothing.
+        return super().send(data if self._knows_key else b"")
+
+    def receive(self, data: bytes) -> bytes:
+        if data and not self._knows_tls:
+            data = self._choose_tls(data)
+            self._knows_tls = True
+        if self._tls is not None:
+            data = self._tls.receive(data)
+        if data and not self._knows_key:
+            data = self._choose_key(data)
+            self._knows_key = True
+        return data if self._keyed is None else self._keyed.receive(data)
+
+    def outdated_error(self, now: float) -> str | None:
+        """Return why the caller must authenticate again, or None. `now` is a Unix time."""
+        if self._keyed is None and self._security.rules.accepts_only_with_key:
+            return "the gossip key is required now"
+        if self._keyed is not None and self._keyed.key not in self._keys():
+            return "the gossip key was removed"
+        if self._tls is not None:
+            if now > self._tls.expires_at:
+                return "the certificate has expired"
+            before, current = self._tls.context, self._context()
+            if current is not before and not _authorities(before) <= _authorities(current):
+                return "a certificate authority was removed"
+        return None
+
+    def _choose_tls(self, data: bytes) -> bytes:
+        self._purpose = _PURPOSES.get(data[0])
+        if self._purpose is None:
+            if self._security.rules.accepts_only_tls:
+                raise RemoteProtocolError("it does not use TLS, which verify_incoming requires")
+            return data
+        is_configured = self._purpose is TlsPurpose.CONFIGURED
+        if (context := self._context()) is None:
+            missing = "cert_file" if is_configured else "authority for auto_encrypt"
+            raise RemoteProtocolError(f"it uses TLS, and this server has no {missing}")
+        self._tls = TlsLayer(context)
+        return data if is_configured else data[1:]
+
+    def _choose_key(self, data: bytes) -> bytes:
+        if data.startswith(MARK):
+            self._keyed = KeyLayer(Side.ACCEPTOR, self._keys())
+        elif self._security.rules.accepts_only_with_key:
+            raise RemoteProtocolError(
+                "it does not prove the gossip key; for agents of version 0.2, set"
+                " encrypt_verify_rpc = false until all are upgraded"
+            )
+        return data.removeprefix(MARK)
+
+    def _context(self) -> ssl.SSLContext | None:
+        if self._purpose is TlsPurpose.ISSUED:
+            return self._security.accepting_issued()
+        rules = self._security.rules
+        is_applying = self._purpose is TlsPurpose.APPLYING
+        return rules.accepting_applicants if is_applying else rules.accepting
+
+    def _keys(self) -> tuple[bytes, ...]:
+        return (*self._security.lan_keys(), *self._security.wan_keys())
+
+
+def _authorities(context: ssl.SSLContext | None) -> set[bytes]:
+    return set(context.get_ca_certs(binary_form=True)) if context else set()

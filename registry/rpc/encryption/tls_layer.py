@@ -1,0 +1,73 @@
+"""TLS on buffers, so that one port can serve connections with and without it."""
+
+from __future__ import annotations
+
+import math
+import ssl
+from typing import Any
+
+from registry.errors import RemoteProtocolError
+
+#: The most plain text in one record of TLS.
+_RECORD_BYTES_MAX = 16 << 10
+
+
+class TlsLayer:
+    """One side of a connection. If `expected_name` is set, the peer's certificate must have it."""
+
+    def __init__(self, context: ssl.SSLContext, expected_name: str = "") -> None:
+        self.context = context
+        self._expected_name = expected_name
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        is_acceptor = context.protocol is ssl.PROTOCOL_TLS_SERVER
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
+        self._is_open = False
+        self._held = b""
+        #: The DNS names in the peer's verified certificate, and its end as a Unix time.
+        self.peer_names: frozenset[str] = frozenset()
+        self.expires_at = math.inf
+        self.receive(b"")  # a dialler speaks first
+
+    def send(self, plain: bytes) -> bytes:
+        """Return the bytes to write. `plain` is held back until the peer is verified."""
+        self._held += plain
+        if self._is_open and self._held:
+            rest, self._held = memoryview(self._held), b""
+            while rest:
+                rest = rest[self._tls.write(rest) :]
+        return self._outgoing.read()
+
+    def receive(self, data: bytes) -> bytes:
+        """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        self._incoming.write(data)
+        parts = []
+        try:
+            if not self._is_open:
+                self._tls.do_handshake()
+                self._open()
+            while self._incoming.pending or self._tls.pending():
+                if not (part := self._tls.read(_RECORD_BYTES_MAX)):
+                    raise ssl.SSLZeroReturnError
+                parts.append(part)
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as problem:
+            self._is_open = False
+            raise RemoteProtocolError(f"TLS failed: {_reason(problem)}") from problem
+        return b"".join(parts)
+
+    def _open(self) -> None:
+        certificate: Any = self._tls.getpeercert()
+        if certificate:
+            names = certificate.get("subjectAltName", ())
+            self.peer_names = frozenset(name.lower() for kind, name in names if kind == "DNS")
+            self.expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
+        # Compared exactly: a wildcard that was meant for client agents must not name a server.
+        if self._expected_name and self._expected_name not in self.peer_names:
+            raise RemoteProtocolError(f"its certificate is not for {self._expected_name}")
+        self._is_open = True
+
+
+def _reason(problem: ssl.SSLError) -> str:
+    text = getattr(problem, "verify_message", "") or getattr(problem, "reason", "")
+    return (text or "the peer ended it").lower().replace("_", " ")

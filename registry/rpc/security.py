@@ -1,0 +1,71 @@
+"""What protects the RPC connections of one agent. `registry.rpc.encryption` enforces it."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import ssl
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+
+class TlsPurpose(enum.Enum):
+    """The certificate that a dialler shows. The value is the first byte of the connection."""
+
+    CONFIGURED = 0x16  # that of `cert_file`, if any; this byte is the start of TLS itself
+    ISSUED = 0x82  # one that the servers have issued (`auto_encrypt`)
+    APPLYING = 0x83  # none: the dialler comes to ask for one
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SecurityRules:
+    """The part that comes from the configuration. A reload replaces it."""
+
+    datacenter: str = ""
+    domain: str = ""
+
+    #: For outgoing connections; None: no TLS.
+    dialling: ssl.SSLContext | None = None
+    purpose: TlsPurpose = TlsPurpose.CONFIGURED
+    dials_only_tls: bool = False
+    verifies_server_name: bool = False
+
+    #: For incoming connections; None: no TLS.
+    accepting: ssl.SSLContext | None = None
+    accepts_only_tls: bool = False
+    #: Whether only a caller with a server's certificate may act as a server.
+    tells_servers: bool = False
+    #: For callers that ask for a certificate; None: they are refused.
+    accepting_applicants: ssl.SSLContext | None = None
+
+    has_gossip_key: bool = False
+    dials_only_with_key: bool = False
+    accepts_only_with_key: bool = False
+
+    @property
+    def protects_dialling(self) -> bool:
+        return self.has_gossip_key or self.dials_only_tls or self.dialling is not None
+
+    @property
+    def protects_accepting(self) -> bool:
+        return self.has_gossip_key or self.accepts_only_tls or self.accepting is not None
+
+
+@dataclass(eq=False)
+class RpcSecurity:
+    """Shared by the listener and all pools of an agent. The default protects nothing."""
+
+    rules: SecurityRules = field(default_factory=SecurityRules)
+    #: Return the current keys of the gossip pools, primary first.
+    lan_keys: Callable[[], Sequence[bytes]] = tuple
+    wan_keys: Callable[[], Sequence[bytes]] = tuple
+    #: Set when the pools have read their keyrings.
+    keys_loaded: asyncio.Event = field(default_factory=asyncio.Event)
+    #: Returns the context for callers with an issued certificate; None: they are refused.
+    accepting_issued: Callable[[], ssl.SSLContext | None] = lambda: None
+    #: Set when a handshake with a server fails.
+    rejected: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def wait_for_keys(self) -> None:
+        if self.rules.has_gossip_key:
+            await self.keys_loaded.wait()

@@ -1,0 +1,42 @@
+"""Certificate authorities and gossip keys for tests."""
+
+from __future__ import annotations
+
+import itertools
+from base64 import b64encode
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+from registry.certificates import new_authority, new_certificate, new_key, public_key
+
+KEY, OTHER_KEY = b"k" * 32, b"o" * 16
+ENCRYPT = {"encrypt": b64encode(KEY).decode()}
+VERIFY = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True}
+
+
+class FileAuthority:
+    """An authority that writes its files to a new directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.file = directory / "trusted" / "ca.pem"
+        self.file.parent.mkdir(parents=True)
+        self._paths = (directory / f"{number}.pem" for number in itertools.count())
+        self.key = new_key()
+        self.file.write_text(new_authority(self.key, "test", timedelta(days=2)))
+
+    def issue(self, name: str = "server.dc1.consul", minutes: int = 60) -> dict[str, Any]:
+        """Return the configuration keys of an agent with a new certificate."""
+        key, cert_file, key_file = new_key(), next(self._paths), next(self._paths)
+        certificate = new_certificate(
+            self.file.read_text(),
+            self.key,
+            public_key(key),
+            name=name,
+            lifetime=timedelta(minutes=minutes),
+            dns_names=[name],
+            addresses=["127.0.0.1"],
+        )
+        cert_file.write_text(certificate)
+        key_file.write_text(key)
+        return {"ca_file": str(self.file), "cert_file": str(cert_file), "key_file": str(key_file)}

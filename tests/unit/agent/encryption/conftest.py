@@ -1,0 +1,12 @@
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from support.authorities import FileAuthority
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> FileAuthority:
+    return FileAuthority(tmp_path / "authority")
