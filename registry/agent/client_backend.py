@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from registry.agent.facade import Backend
+from registry.agent.rate_limit import RateLimit
 from registry.errors import (
     ConnectionLost,
     NoLeader,
@@ -57,31 +58,6 @@ RETRY_S = 0.1
 
 #: Allowance for the network, on top of the hold time.
 _NETWORK_S = 1.0
-
-
-class RateLimit:
-    """Token bucket: `rate` requests per second and `burst` at once; a negative rate means no
-    limit."""
-
-    def __init__(self, rate: float, burst: int, clock: Callable[[], float]) -> None:
-        self._clock = clock
-        self.configure(rate, burst)
-
-    def configure(self, rate: float, burst: int) -> None:
-        self._rate, self._burst = rate, burst
-        self._tokens = float(burst)
-        self._counted_at = self._clock()
-
-    def take(self) -> None:
-        """Count one request. Raises `Overloaded` if the limit is exceeded."""
-        if self._rate < 0:
-            return
-        now = self._clock()
-        self._tokens = min(self._burst, self._tokens + (now - self._counted_at) * self._rate)
-        self._counted_at = now
-        if self._tokens < 1:
-            raise Overloaded("rpc rate limit exceeded")
-        self._tokens -= 1
 
 
 class ClientBackend:
@@ -139,6 +115,12 @@ class ClientBackend:
         """Retry an unreachable server at once, because gossip has just reported it as alive."""
         self._pool.revive(address)
         self._wake_requests()
+
+    async def wait_for_server(self) -> str:
+        """Return the address of the current server, as soon as gossip has reported one."""
+        while (server := self.servers.current) is None:
+            await self._changed.wait()
+        return server
 
     # Backend
 

@@ -215,6 +215,7 @@ class AgentFacade:
 
     def fields_changed(self) -> None:
         """Drop the copies that `acting_as` keeps. Call this after assigning to a field."""
+        self.__post_init__()
         self._bound.clear()
 
     def elsewhere(self, name: str) -> AgentFacade | None:

@@ -235,7 +235,7 @@ class AgentNode:
             node_name=config.node_name,
             node_id=self.node_id,
             datacenter=config.datacenter,
-            backend=backend,
+            backend=role.backend_of_requests(config),
             local=local,
             membership=pools,
             plugins=self.plugins,
@@ -292,6 +292,8 @@ class AgentNode:
                     await face.start()
                 tasks += [group.create_task(face.run()) for face in faces]
                 tasks.append(group.create_task(metrics_feed.run()))
+                if config.auto_encrypt.tls:
+                    tasks.append(group.create_task(role.keep_certificate(facade, on_config)))
                 if not config.disable_coordinates:
                     tasks.append(group.create_task(self._coordinates(own, pools).run()))
                 if not config.disable_remote_exec:

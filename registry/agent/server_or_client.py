@@ -10,6 +10,7 @@ import asyncio
 import logging
 import shutil
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from registry.agent.autopilot import configured_autopilot
@@ -19,6 +20,7 @@ from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import node_registration
+from registry.agent.rate_limit import LimitedBackend, RateLimit
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
@@ -74,6 +76,10 @@ class AgentRole:
         """Serve until cancelled. Raises errors after which the process must end."""
         raise NotImplementedError
 
+    def backend_of_requests(self, config: AgentConfig) -> Backend:
+        """Return the backend for the front ends, to which `limits.rpc_rate` applies."""
+        return self.backend
+
     def use_pools(self, pools: Pools) -> None:
         """Start using the members and the keys of the pools, which are running now."""
         self.security.lan_keys = pools.lan.keys
@@ -93,6 +99,9 @@ class AgentRole:
             self.security.rules = security_rules(agent.config)
         except ConfigError as problem:  # the files were valid when the reload began
             logger.error("the certificate for RPC is not renewed: error=%s", problem)
+
+    async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
+        """Fetch and renew the certificate of `auto_encrypt.tls` until cancelled."""
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership to another server while the front ends still serve.
@@ -162,8 +171,13 @@ class ClientRole(AgentRole):
 
     def configure(self, agent: AgentFacade) -> None:
         super().configure(agent)
-        limits = agent.config.limits  # they apply only to client agents
+        limits = agent.config.limits
         self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
+
+    async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
+        from registry.agent.encryption.applicant import CertificateApplicant  # late: loads slowly
+
+        await CertificateApplicant(agent, self.backend, self.security, on_renewed).run()
 
 
 class ServerRole(AgentRole):
@@ -193,6 +207,11 @@ class ServerRole(AgentRole):
         self.server.count_query = metrics.counter("rpc.query").add
         self.server.network.rpc.count = metrics.count
         metrics.collectors.append(self._set_gauges)
+        self._issuer = None
+        if config.auto_encrypt.allow_tls:
+            from registry.agent.encryption.issuer import CertificateIssuer  # late: loads slowly
+
+            self._issuer = CertificateIssuer(self.server, config)
         self._plugins, self._secrets = plugins, config.secrets
         self._renew_sealer()
 
@@ -216,7 +235,19 @@ class ServerRole(AgentRole):
             self.server.logins.types = plugins.login_types()
         self._renew_sealer()
 
+    def backend_of_requests(self, config: AgentConfig) -> Backend:
+        limits = config.limits
+        if limits.rpc_rate < 0:
+            return self.server
+        limit = RateLimit(limits.rpc_rate, limits.rpc_max_burst, time.monotonic)
+        return LimitedBackend(self.server, limit)
+
     def configure(self, agent: AgentFacade) -> None:
+        super().configure(agent)
+        agent.backend = self.backend_of_requests(agent.config)
+        agent.fields_changed()
+        if self._issuer is not None:
+            self._issuer.configure(agent.config)
         self._secrets = agent.config.secrets
         self._renew_sealer()
 

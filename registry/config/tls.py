@@ -30,7 +30,7 @@ def server_context(config: AgentConfig) -> ssl.SSLContext:
 
 
 def accepting_context(
-    config: AgentConfig, *, verifies: bool, authority: str = ""
+    config: AgentConfig, *, verifies: bool, authority: str | None = None
 ) -> ssl.SSLContext:
     """Return the context of a listener. With `verifies`, callers need a certificate.
 
@@ -59,7 +59,9 @@ def issued_file(config: AgentConfig) -> Path:
     return Path(config.data_dir, "auto_encrypt", "agent.pem")
 
 
-def _context(context: ssl.SSLContext, config: AgentConfig, authority: str = "") -> ssl.SSLContext:
+def _context(
+    context: ssl.SSLContext, config: AgentConfig, authority: str | None = None
+) -> ssl.SSLContext:
     context.minimum_version = VERSIONS.get(config.tls_min_version, ssl.TLSVersion.TLSv1_2)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca_file may hold an intermediate
@@ -70,7 +72,7 @@ def _context(context: ssl.SSLContext, config: AgentConfig, authority: str = "") 
     elif config.auto_encrypt.tls:
         with suppress(OSError):  # missing or damaged: the agent fetches a new one at each start
             context.load_cert_chain(issued_file(config), password="")
-    if authority:
+    if authority is not None:
         context.load_verify_locations(cadata=authority)
     else:
         _load_configured_authorities(context, config)

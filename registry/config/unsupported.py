@@ -24,6 +24,8 @@ _NO_TLS_BLOCK = (
     "this block is not read; write ca_file, cert_file, key_file, verify_incoming, verify_outgoing,"
     " verify_server_hostname and tls_min_version at the top level"
 )
+_NEVER_DISABLED = "an agent never turns its access control off by itself; remove the key"
+_NO_PROVIDER = "there are no tokens for service providers; use acl.tokens.master"
 _ACL_OFF = "access control is off"
 _NO_SINK = "metrics are not sent there; let Prometheus fetch them, or a plugin send them"
 
@@ -35,6 +37,10 @@ REFUSED = {
         if path.startswith("auto_config.") and not key.members
     },
     "tls": _NO_TLS_BLOCK,
+    "acl.disabled_ttl": _NEVER_DISABLED,
+    "acl_disabled_ttl": _NEVER_DISABLED,
+    "acl.msp_disable_bootstrap": _NO_PROVIDER,
+    "acl.tokens.managed_service_provider": _NO_PROVIDER,
 }
 
 #: Patterns of keys that have no effect, and the reason.
@@ -63,6 +69,10 @@ def refused_keys(written: Mapping[str, Any]) -> Iterator[KeyProblem]:
         if not written[path]:
             continue
         yield KeyProblem(path, f"{path}: {REFUSED[path]}")
+    if "acl.enabled" not in written and not written.get("acl_datacenter"):
+        for path in ("acl.default_policy", "acl_default_policy"):
+            if written.get(path) == "deny":
+                yield KeyProblem(path, f"{path}: nothing is denied without acl.enabled = true")
 
 
 def keys_without_effect(written: Mapping[str, Any], config: AgentConfig) -> list[str]:

@@ -274,6 +274,8 @@ async def dial(
         return await _open(Connection(address, hello, limits), timeout_s)
     from registry.rpc.encryption.channel import dialling_channels  # late: it is optional
 
+    if security.rules.awaits_certificate:
+        raise Unreachable(address, "this agent has no certificate yet")
     await security.wait_for_keys()
     failure: Unreachable | None = None
     try:

@@ -27,6 +27,7 @@ class SecurityRules:
     #: For outgoing connections; None: no TLS.
     dialling: ssl.SSLContext | None = None
     purpose: TlsPurpose = TlsPurpose.CONFIGURED
+    awaits_certificate: bool = False  # the servers have not issued the first one yet
     dials_only_tls: bool = False
     verifies_server_name: bool = False
 

@@ -169,6 +169,12 @@ async def change_keys(server: Server, call: calls.KeysCall) -> list[PoolKeys]:
     return [] if server.on_keys is None else await server.on_keys(call)
 
 
+async def issue_certificate(server: Server, call: calls.CertificateCall) -> calls.IssuedCertificate:
+    if server.on_certificate is None:
+        raise Rejected("the leader does not have auto_encrypt.allow_tls")
+    return await server.on_certificate(call)
+
+
 #: The function that answers each type of call.
 ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[Any]]]] = {
     calls.FactsCall: facts,
@@ -185,5 +191,6 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.FailoverCall: fail_over,
     calls.DatacentersCall: lambda server, call: server.datacenters.known(),
     calls.FireCall: fire,
+    calls.CertificateCall: issue_certificate,
     calls.KeysCall: change_keys,
 }

@@ -49,7 +49,9 @@ from registry.server.reconcile import LocalServerFacts
 from registry.server.restores import RESTORE_COMMANDS, prepare_restore
 from registry.server.rpc.calls import (
     Call,
+    CertificateCall,
     CommandCall,
+    IssuedCertificate,
     KeysCall,
     LeaderCall,
     PeersCall,
@@ -175,6 +177,8 @@ class Server:
         self.on_fire: Callable[[str, bytes], None] = lambda name, payload: None
         #: Called to perform a key operation in all gossip pools of this server.
         self.on_keys: Callable[[KeysCall], Awaitable[list[PoolKeys]]] | None = None
+        #: Called to issue a certificate; None if this server issues none.
+        self.on_certificate: Callable[[CertificateCall], Awaitable[IssuedCertificate]] | None = None
         #: Called when this server becomes the leader.
         self.on_elected: Callable[[], None] = lambda: None
         #: Called with the name of a node when an order for its agent was written.

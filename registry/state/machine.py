@@ -20,6 +20,7 @@ import msgspec
 from registry.background import Pace
 from registry.errors import CannotApply, Corrupt, OutOfRange, StorageError
 from registry.state import (
+    authority,
     base,
     key_listings,
     kv,
@@ -77,6 +78,7 @@ FAMILIES: Final = (
     coordinates,
     config_entries,
     operator,
+    authority,
     orders,
     flapping,
     recent,

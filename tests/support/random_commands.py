@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.state.access.rechecked import Rechecked
+from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import FEATURE_LEVEL, Command
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
@@ -265,6 +266,9 @@ class RandomCommands:
     def set_autopilot(self) -> Command:
         return SetAutopilot(settings=AutopilotSettings(min_quorum=self._one(0, 3)))
 
+    def create_authority(self) -> Command:
+        return CreateAuthority(authority=AgentAuthority(certificate=self._one("a", "b"), key="k"))
+
     def advance_sink(self) -> Command:
         return AdvanceSink(name="sink", cursor=Cursor(self._index, 0))
 
@@ -327,6 +331,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.delete_entry: 2,
     RandomCommands.move_nodes: 3,
     RandomCommands.set_autopilot: 1,
+    RandomCommands.create_authority: 1,
     RandomCommands.advance_sink: 1,
     RandomCommands.give_order: 2,
     RandomCommands.end_orders: 1,

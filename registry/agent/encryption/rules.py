@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from registry.config.encryption import (
     dials_only_tls,
     has_gossip_key,
@@ -9,7 +11,7 @@ from registry.config.encryption import (
     requires_certificates,
     requires_gossip_key,
 )
-from registry.config.tls import accepting_context, dialling_context
+from registry.config.tls import accepting_context, dialling_context, issued_file
 from registry.config.values import AgentConfig
 from registry.rpc.security import SecurityRules, TlsPurpose
 
@@ -25,6 +27,7 @@ def security_rules(config: AgentConfig) -> SecurityRules:
         domain=config.domain,
         dialling=dialling_context(config) if config.ca_file or config.ca_path else None,
         purpose=TlsPurpose.ISSUED if auto.tls else TlsPurpose.CONFIGURED,
+        awaits_certificate=auto.tls and not os.path.exists(issued_file(config)),
         dials_only_tls=dials_only_tls(config),
         verifies_server_name=config.verify_server_hostname or tells_servers,
         accepting=accepting_context(config, verifies=verifies) if accepts else None,

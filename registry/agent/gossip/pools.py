@@ -18,6 +18,7 @@ from registry.agent.gossip.events import NEW_LEADER
 from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import read_server
+from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
@@ -183,7 +184,7 @@ class Pools:
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Like `keys`, but only in the pools that this agent is in."""
         if self.lan.is_encrypted and not self.lan.settings.swim.encrypts_outgoing:
-            raise Rejected("gossip would send the keys in plain text; set encrypt_verify_outgoing")
+            raise Rejected(PLAIN_TEXT)
         return [
             await pool.change_keys(call.operation, call.key, call.relay_factor)
             for pool in (self.wan, self.lan)

@@ -28,6 +28,7 @@ NAMES = {
 INSTALL, USE, REMOVE, LIST = NAMES.values()
 
 NO_KEYRING = "No keyring to modify (encryption not enabled)"
+PLAIN_TEXT = "gossip would send the keys in plain text; set encrypt_verify_outgoing"
 
 
 def encode_request(key: bytes = b"") -> bytes:

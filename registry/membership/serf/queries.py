@@ -261,6 +261,10 @@ class QueryHandling:
 
     def _answer_key_query(self, event: QueryEvent) -> None:
         ring = self._context.ring
+        is_plain = ring is not None and not self._context.settings.swim.encrypts_outgoing
+        if is_plain and event.name == key_queries.LIST:
+            self._answer_keys(event, KeyResponse(result=False, message=key_queries.PLAIN_TEXT))
+            return
         response = key_queries.execute(event.name, event.payload, ring)
         changed = response.result and event.name != key_queries.LIST
         if ring is None or not changed or self._context.settings.keyring_file is None:

@@ -338,6 +338,26 @@ class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
         rights.validate("keyring", "", "read" if self.operation is KeyOperation.LIST else "write")
 
 
+class IssuedCertificate(msgspec.Struct, frozen=True, array_like=True):
+    """A certificate and that of its authority, as PEM text."""
+
+    certificate: str
+    authority: str
+    lifetime_s: float
+
+
+class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=True):
+    """Asks for the certificate of a client agent (`auto_encrypt`). Raises `Rejected`."""
+
+    method = "certificate"
+    authorize = needs("node", "write", "node")
+
+    node: str = ""
+    public_key: str = ""
+    dns_names: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+
+
 # Calls about other datacenters
 
 

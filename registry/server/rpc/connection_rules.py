@@ -11,18 +11,20 @@ from registry.server.rpc import calls
 
 KEYS_NEED_KEY = "gossip keys are only sent over a connection that the gossip key encrypts"
 
+_NOT_RELAYED = (calls.KeysCall.method, calls.CertificateCall.method)
+
 
 def validate_caller(caller: Caller, call: calls.Call[Any], rules: SecurityRules) -> None:
     """Raise `Rejected` if the call needs a server's certificate or the gossip key."""
     match call:
-        case calls.PeersCall() | calls.RemoveCall(comes_back=True):
+        case calls.PeersCall() | calls.LeavingCall() | calls.RemoveCall(comes_back=True):
             caller.validate_server()
         case calls.LeaderCall(hop=hop) if hop:
             caller.validate_server()
         case calls.KeysCall() if rules.has_gossip_key and not caller.has_gossip_key:
             raise Rejected(KEYS_NEED_KEY)
-        case calls.RelayCall() if _relayed_method(call) == calls.KeysCall.method:
-            raise Rejected("gossip keys are not relayed between datacenters")
+        case calls.RelayCall() if _relayed_method(call) in _NOT_RELAYED:
+            raise Rejected("certificates and gossip keys are not relayed between datacenters")
 
 
 def _relayed_method(call: calls.RelayCall) -> str:

@@ -26,10 +26,10 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
 
 
 def test_the_table_is_complete() -> None:
-    assert len(KEYS) == 330
+    assert len(KEYS) == 336
     assert Counter(key.use for key in KEYS.values()) == {
-        "core": 217,
-        "mesh": 51,
+        "core": 227,
+        "mesh": 47,
         "ent": 27,
         "own": 24,
         "old": 11,

@@ -70,17 +70,12 @@ SAMPLES: dict[str, Any] = {
     "audit.sink": {"x": {"name": "x"}},
     "autopilot.cleanup_dead_servers": False,
     "bind_addr": "127.0.0.2",
-    "ca_file": "",
-    "ca_path": certifi.where(),
     "check": {"name": "x", "ttl": "1s"},
     "checks": [{"name": "x", "ttl": "1s"}],
     "client_addr": "127.0.0.2",
     "disable_host_node_id": False,
     "enable_agent_tls_for_checks": False,
     "dns_config.enable_additional_node_meta_txt": False,
-    "encrypt": "MDEyMzQ1Njc4OWFiY2RlZg==",
-    "encrypt_verify_incoming": False,
-    "encrypt_verify_outgoing": False,
     "node_id": "11111111-2222-3333-4444-555555555555",
     "plugins.settings": {"x": {"y": 1}},
     "protocol": 3,
@@ -130,6 +125,26 @@ SHOWN_BY = {
     ),
     "unit/agent/access/test_tokens.py::test_the_node_and_remote_exec_use_the_agent_token": (
         "acl.tokens.agent acl_agent_token"
+    ),
+    "unit/agent/encryption/test_rules.py::test_a_caller_needs_a_certificate_of_the_authority": (
+        "verify_incoming verify_incoming_rpc"
+    ),
+    "unit/agent/encryption/test_rules.py::test_a_dialler_verifies_the_server": (
+        "ca_file ca_path verify_outgoing verify_server_hostname"
+    ),
+    "unit/agent/encryption/test_rules.py::test_both_sides_need_the_gossip_key": (
+        "encrypt encrypt_verify_incoming encrypt_verify_outgoing encrypt_verify_rpc"
+    ),
+    "unit/agent/encryption/test_rules.py::test_the_limits_of_the_server_port": (
+        "limits.rpc_handshake_timeout limits.rpc_max_conns_per_client"
+    ),
+    "unit/agent/encryption/test_auto_encrypt.py::"
+    "test_a_client_agent_gets_uses_and_renews_its_certificate": (
+        "auto_encrypt.allow_tls auto_encrypt.dns_san auto_encrypt.ip_san auto_encrypt.tls"
+    ),
+    "unit/config/test_encryption.py::test_a_setting_that_cannot_work_is_refused": ("server_name"),
+    "unit/config/test_encryption.py::test_the_banner_follows_the_keyring_file": (
+        "disable_keyring_file"
     ),
     "unit/agent/local/test_anti_entropy.py::test_status_is_written_at_once_and_output_later": (
         "check_update_interval"
@@ -243,6 +258,7 @@ def parts(loaded: LoadedConfig) -> dict[str, Any]:
 
 def load(values: dict[str, Any]) -> LoadedConfig:
     base: dict[str, Any] = {
+        "acl": {"enabled": False},
         "server": True,
         "data_dir": "/nowhere",
         "ports": {"https": 8501},
@@ -295,7 +311,7 @@ def test_the_tests_of_effects_exist(name: str) -> None:
         assert key.rpartition(".")[2] in text
 
 
-@pytest.mark.parametrize("key", sorted(REFUSED_KEYS))
+@pytest.mark.parametrize("key", [key for key in REFUSED_KEYS if KEYS[key].kind == "bool"])
 def test_a_disabled_protection_is_accepted(key: str) -> None:
-    values = setting(KEYS[key], False if KEYS[key].kind == "bool" else "")
+    values = setting(KEYS[key], False)
     assert load(values).config.acl.enabled is False

@@ -578,7 +578,7 @@ def test_the_data_of_a_consul_server_is_rejected(tmp_path: Path, log: str, role:
             600000,
             id="transactions hold a value",
         ),
-        pytest.param('acl_default_policy = "deny"', "acl.default_policy", "deny", id="former name"),
+        pytest.param('acl_down_policy = "deny"', "acl.down_policy", "deny", id="former name"),
         pytest.param(
             'acl_token = "old" acl { tokens { default = "new" } }',
             "acl.tokens.default",

@@ -180,7 +180,8 @@ def test_only_reloadable_keys_are_taken_over() -> None:
         'log_level = "err" node_meta { a = "b" } ports { http = 9 } recursors = ["8.8.8.8"]'
         " limits { rpc_rate = 5 http_max_conns_per_client = 7 kv_max_value_size = 9 }"
         ' telemetry { prefix_filter = ["+x"] metrics_prefix = "y" } dns_config { node_ttl = "1s" }'
-        ' acl { default_policy = "deny" tokens { agent = "t" } } discard_check_output = true'
+        ' acl { enabled = true default_policy = "deny" tokens { agent = "t" } }'
+        " discard_check_output = true"
     )
     config = reloaded_config(old.config, new.config)
     for path in RELOADABLE:

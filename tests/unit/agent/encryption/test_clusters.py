@@ -144,3 +144,13 @@ async def test_gossip_keys_never_cross_in_plain_text() -> None:
                 with pytest.raises(Rejected, match="gossip keys are"):
                     await call.send(connection)
         assert "in plain text" in (await server.http.get("/v1/operator/keyring")).text
+
+
+async def test_a_server_limits_the_rate_of_its_own_clients() -> None:
+    async with agent_in_process(config={"limits": {"rpc_rate": 0, "rpc_max_burst": 2}}) as server:
+        statuses = [(await server.http.get("/v1/kv/a")).status_code for _ in range(3)]
+        assert statuses == [404, 404, 429]
+        server.write_config("limits.json", {"limits": {"rpc_rate": -1}})
+        reloaded = await server.http.put("/v1/agent/reload")
+        assert reloaded.is_success, reloaded.text
+        assert (await server.http.get("/v1/kv/a")).status_code == 404

@@ -1,0 +1,94 @@
+"""`auto_encrypt.allow_tls`: a server issues certificates to client agents, and accepts them.
+
+The authority is not that of `ca_file`, and only a separate TLS context trusts it. So a certificate
+of it cannot pass as a server's, or open the HTTPS API, whatever names it has.
+"""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from datetime import timedelta
+
+from registry.certificates import new_authority, new_certificate, new_key
+from registry.config.tls import accepting_context
+from registry.config.values import AgentConfig
+from registry.errors import ConfigError, Rejected, Unavailable
+from registry.server.rpc.calls import WITH_TOKEN, CertificateCall, IssuedCertificate
+from registry.server.server import Server
+from registry.state.authority import AgentAuthority, CreateAuthority, stored_authority
+from registry.state.base import ReadOptions
+from registry.values.certificate_names import client_name_error
+
+logger = logging.getLogger("registry.agent")
+
+#: An agent whose token was deleted can still connect for this long.
+LIFETIME = timedelta(hours=72)
+AUTHORITY_LIFETIME = timedelta(days=100 * 365)
+
+NAMES_MAX = 64
+
+
+class CertificateIssuer:
+    """Attaches itself to the server when it is created."""
+
+    def __init__(self, server: Server, config: AgentConfig) -> None:
+        self._server = server
+        self.configure(config)
+        server.on_certificate = self._issue
+        server.network.rpc.applicant_methods = {CertificateCall.method, WITH_TOKEN}
+        server.network.rpc.security.accepting_issued = self._context
+
+    def configure(self, config: AgentConfig) -> None:
+        """Use the server's current certificate files for new connections."""
+        self._config = config
+        self._contexts: dict[str, ssl.SSLContext] = {}
+
+    def _context(self) -> ssl.SSLContext | None:
+        # Read each time, because a restored snapshot may bring another authority.
+        if (authority := stored_authority(self._server.machine.reader)) is None:
+            return None
+        trusted = authority.certificate
+        if trusted not in self._contexts:
+            try:
+                context = accepting_context(self._config, verifies=True, authority=trusted)
+            except (ConfigError, ssl.SSLError, TypeError, ValueError) as problem:
+                logger.error("issued certificates cannot be verified: error=%s", problem)
+                return None
+            self._contexts = {trusted: context}
+        return self._contexts[trusted]
+
+    async def _issue(self, call: CertificateCall) -> IssuedCertificate:
+        self._validate(call)
+        authority = await self._authority()
+        certificate = new_certificate(
+            authority.certificate,
+            authority.key,
+            call.public_key,
+            name=f"agent {call.node}",  # with the space, no program takes it for a host name
+            lifetime=LIFETIME,
+            dns_names=["localhost", *call.dns_names],
+            addresses=["127.0.0.1", "::1", *call.addresses],
+        )
+        logger.info("issued a certificate: node=%.200r", call.node)
+        return IssuedCertificate(certificate, authority.certificate, LIFETIME.total_seconds())
+
+    def _validate(self, call: CertificateCall) -> None:
+        if not call.node or len(call.dns_names) + len(call.addresses) > NAMES_MAX:
+            raise Rejected(f"a certificate needs a node, and has at most {NAMES_MAX} names")
+        for name in call.dns_names:
+            if error := client_name_error(name, self._config.domain):
+                raise Rejected(error)
+
+    async def _authority(self) -> AgentAuthority:
+        """Return the authority, which the first request creates. Raises `NotLeader`."""
+        server = self._server
+        await server.reads.admit(ReadOptions())
+        if stored_authority(server.machine.reader) is None:
+            key = new_key()
+            certificate = new_authority(key, "Registry Auto Encrypt CA", AUTHORITY_LIFETIME)
+            new = AgentAuthority(certificate=certificate, key=key)
+            await server.propose(CreateAuthority(authority=new))
+        if (authority := stored_authority(server.machine.reader)) is None:
+            raise Unavailable("the certificate authority could not be stored; retry later")
+        return authority

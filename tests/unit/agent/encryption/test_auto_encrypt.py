@@ -1,0 +1,109 @@
+"""Client agents get their certificates from the servers."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.agent.encryption import applicant, issuer
+from registry.certificates import new_key, public_key
+from registry.errors import PermissionDenied, Rejected, Unreachable
+from registry.rpc.security import RpcSecurity, TlsPurpose
+from registry.server.rpc.calls import CertificateCall, FactsCall, PeersCall, with_token
+from registry.testing.in_process import agent_in_process
+from registry.testing.ports import free_ports
+from registry.testing.process import PORT_NAMES
+from support.authorities import ENCRYPT, VERIFY, FileAuthority
+from support.secure_agents import connected, member, security_of, until
+
+ISSUING = VERIFY | {"auto_encrypt": {"allow_tls": True}}
+
+
+def dialling_for(purpose: TlsPurpose, keys: dict[str, Any]) -> RpcSecurity:
+    security = security_of(keys | VERIFY)
+    return replace(security, rules=replace(security.rules, purpose=purpose))
+
+
+def application(node: str, *names: str) -> CertificateCall:
+    return CertificateCall(node=node, public_key=public_key(new_key()), dns_names=names)
+
+
+async def test_a_client_agent_gets_uses_and_renews_its_certificate(
+    authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(applicant, "RENEW_AFTER", (0.001, 0.001))
+    monkeypatch.setattr(issuer, "LIFETIME", timedelta(seconds=100))
+    ports = dict(zip((*PORT_NAMES, "https"), free_ports(6), strict=True))
+    auto = {"tls": True, "dns_san": ["web.example"], "ip_san": ["10.1.2.3"]}
+    keys = ENCRYPT | {"ca_file": str(authority.file), "auto_encrypt": auto, "ports": ports}
+
+    async def shown(name: str) -> bytes:
+        trust = ssl.create_default_context(cafile=tmp_path / "web/auto_encrypt/ca.pem")
+        _, writer = await asyncio.open_connection(
+            "127.0.0.1", ports["https"], ssl=trust, server_hostname=name
+        )
+        certificate: bytes = writer.get_extra_info("ssl_object").getpeercert(True)
+        writer.transport.abort()
+        return certificate
+
+    async with (
+        agent_in_process(config=authority.issue() | ISSUING | ENCRYPT) as server,
+        member(tmp_path / "web", keys, server) as client,
+    ):
+        assert (await client.http.put("/v1/kv/a", content=b"1")).text == "true"
+        file = tmp_path / "web/auto_encrypt/agent.pem"
+        assert file.stat().st_mode & 0o777 == 0o600
+        first, texts = await shown("web.example"), set[str]()
+        await until(lambda: texts.add(file.read_text()) or len(texts) > 2)
+        assert await shown("10.1.2.3") != first
+
+
+async def test_an_applicant_needs_node_write_and_can_do_nothing_else(
+    authority: FileAuthority,
+) -> None:
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root"}}
+    applying = dialling_for(TlsPurpose.APPLYING, {"ca_file": str(authority.file)})
+    async with (
+        agent_in_process(config=authority.issue() | ISSUING | {"acl": acl}) as server,
+        connected(server, applying) as connection,
+    ):
+        identity = {"NodeIdentities": [{"NodeName": "web", "Datacenter": "dc1"}]}
+        token = (await server.http.put("/v1/acl/token?token=root", json=identity)).json()
+        as_web = with_token(connection, token["SecretID"])
+        assert "BEGIN CERTIFICATE" in (await application("web").send(as_web)).certificate
+        for target, node in ((connection, "web"), (as_web, "other")):
+            with pytest.raises(PermissionDenied):
+                await application(node).send(target)
+        for name in ("server.dc1.consul", "SERVER.dc2.consul", "*.dc1.consul"):
+            with pytest.raises(Rejected, match="a name of servers"):
+                await application("web", name).send(as_web)
+        for target in (connection, with_token(connection, "root")):
+            with pytest.raises(Rejected, match="can only ask for one"):
+                await FactsCall().send(target)
+    async with agent_in_process(config=authority.issue() | VERIFY) as server:
+        with pytest.raises(Unreachable):
+            await connected(server, applying).__aenter__()
+
+
+async def test_even_the_key_of_the_issuing_authority_makes_no_server(
+    authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stolen, trust = FileAuthority(tmp_path / "stolen"), {"ca_file": str(authority.file)}
+    monkeypatch.setattr(issuer, "new_key", lambda: stolen.key)
+    async with agent_in_process(config=authority.issue() | ISSUING) as server:
+        async with connected(server, dialling_for(TlsPurpose.APPLYING, trust)) as connection:
+            stolen.file.write_text((await application("web").send(connection)).authority)
+        forged = stolen.issue("server.dc1.consul") | trust
+        async with connected(server, dialling_for(TlsPurpose.ISSUED, forged)) as connection:
+            await FactsCall().send(connection)
+            with pytest.raises(Rejected, match="certificate of a server"):
+                await PeersCall().send(connection)
+        for purpose in TlsPurpose:
+            with pytest.raises(Unreachable, match=r"unknown ca|certificate of a server"):
+                await connected(server, dialling_for(purpose, forged), "for raft").__aenter__()
