@@ -1,5 +1,7 @@
 """Lets plugins check KV writes before they are proposed, on the server that received them.
 
+With access control they run on the leader instead, after it has checked the token.
+
 A validator refuses a write by raising `WriteRefused`; the client gets its text and status. Any
 other exception is a failure of the plugin, and the validator's `on_failure` decides. Nothing of
 this is replicated: the log contains only the accepted writes.

@@ -107,7 +107,7 @@ def max_index(reader: Reader, *names: str) -> int:
 FEATURE_LEVEL: Final = 4
 
 
-class WriteOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
+class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The sender of a write. Only change sinks use it: no command depends on it."""
 
     client: str = ""  # the IP address of the HTTP client

@@ -11,6 +11,8 @@ import pytest
 from registry.errors import PermissionDenied
 from registry.server.rpc.calls import FailoverCall, RemoveCall
 from registry.state.prepared import ExecuteQuery
+from registry.testing.ports import free_ports
+from registry.testing.process import PORT_NAMES
 from support.guarded import ROOT, Guarded, guarded_agent, until
 
 QUICK: dict[str, Any] = {
@@ -41,8 +43,9 @@ async def test_only_a_server_itself_can_ask_for_its_removal(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with first_server(tmp_path) as first:
+        await until(first.is_ready)
         async with joining(first, tmp_path) as second:
-            await voters(first, 2)
+            await until(second.is_ready)
             token = await first.token(key="a:write")
             await second.ok("PUT kv/a", token)
             assert (await second.send("PUT kv/b", token)).status_code == 403
@@ -86,3 +89,18 @@ async def test_another_datacenter_checks_the_token() -> None:
         async with here.rpc() as rpc:
             with pytest.raises(PermissionDenied):
                 await FailoverCall(query=ExecuteQuery(name="d"), datacenter="dc2").send(rpc)
+
+
+async def test_a_server_with_a_blank_disk_is_readmitted(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    same: dict[str, Any] = {
+        "node_id": "11111111-2222-3333-4444-555555555555",
+        "ports": dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True)),
+        "non_voting_server": True,  # so that the first server alone is a majority
+    }
+    async with first_server(tmp_path) as first:
+        for disk in ("lost", "blank"):
+            async with joining(first, tmp_path / disk, **same) as second:
+                await until(second.is_ready)
+    assert "its disk is blank" in caplog.text

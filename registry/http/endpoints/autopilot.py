@@ -18,11 +18,21 @@ from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.server.autopilot import ServerHealth
 from registry.server.rpc.calls import AutopilotCall
-from registry.state.operator import AutopilotRecord, AutopilotSettings, GetAutopilot, SetAutopilot
+from registry.state.operator import (
+    UNSET_INDEX,
+    AutopilotRecord,
+    AutopilotSettings,
+    GetAutopilot,
+    SetAutopilot,
+)
 from registry.values.api_names import spelled
 from registry.values.durations import MILLISECOND, format_duration, parse_duration
 
 routes = Routes()
+
+#: The index that is shown for settings that were never set. In Consul they exist from the start,
+#: and their index is above 1. The log has its first configuration and election up to here.
+_FIRST_INDEX = 2
 
 _CAS = uint_parameter(
     "cas",
@@ -82,7 +92,9 @@ async def get_settings(request: ApiRequest) -> dict[str, Any]:
     """Return the autopilot settings."""
     at_once = replace(request.options, min_index=0, wait_ms=0)
     record = (await request.agent.read(GetAutopilot(), at_once)).value or AutopilotRecord(
-        settings=configured_autopilot(request.agent.config), create_index=1, modify_index=1
+        settings=configured_autopilot(request.agent.config),
+        create_index=_FIRST_INDEX,
+        modify_index=_FIRST_INDEX,
     )
     shown = {}
     for name, field in _SETTINGS.items():
@@ -106,8 +118,10 @@ async def set_settings(request: ApiRequest) -> bool:
         raise _BAD_BODY.error(problem) from problem
     cas_index = _CAS.of(request)
     validate_datacenter(request)
-    if cas_index == 0:  # index 0 means "no settings yet", but in Consul they exist from the start
-        return False
+    if cas_index is not None and cas_index <= _FIRST_INDEX:
+        stored = (await request.agent.read(GetAutopilot(), request.options)).value
+        if stored is None:  # the command then accepts `UNSET_INDEX`, and not `_FIRST_INDEX`
+            cas_index = UNSET_INDEX if cas_index == _FIRST_INDEX else _FIRST_INDEX
     return bool(await write(request, SetAutopilot(settings=settings, cas_index=cas_index)))
 
 

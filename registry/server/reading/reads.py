@@ -21,6 +21,7 @@ from registry.state.access.catalog import reads_whole_catalog
 from registry.state.acl.grants import RIGHTS_TOPIC
 from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.summaries import SumUpServices
+from registry.state.kv import KvGet
 from registry.state.machine import StateMachine
 from registry.state.recent import ChangedAfter
 from registry.state.search import KvSearch
@@ -143,6 +144,12 @@ class Reads:
                 await self._access.prepare_read(query, token)
             generation = self._machine.generation
             try:
+                if type(query) is KvGet and (
+                    self._access is None or self._access.passes_read(query, token)
+                ):
+                    index, entry = query.run(self._machine.reader)
+                    if entry is None or type(entry.value) is bytes:
+                        return self._result(mode, index, entry)
                 clearance = None if self._access is None else self._access.admit(query, token)
                 found = await self._run(query, options, clearance)
                 if clearance and self._access and (secrets := self._access.secrets).is_needed:
