@@ -44,12 +44,17 @@ EVENTS_TIMEOUT_S = 60
 #: Pause of `follow` and `events` after a failure, doubled with each further one in a row.
 RETRY_S, RETRY_S_MAX = 0.1, 10.0
 
+_DENIED = "x-registry-denied"
+
 
 class ApiError(Rejected):
-    """The agent returned an error status; `text` is the body of its response."""
+    """The agent returned an error status; `text` is the body of its response.
 
-    def __init__(self, status: int, text: str) -> None:
-        self.status, self.text = status, text
+    If the token lacks a right, `denial` is the JSON text that explains it (security.md).
+    """
+
+    def __init__(self, status: int, text: str, denial: str = "") -> None:
+        self.status, self.text, self.denial = status, text, denial
         super().__init__(f"Unexpected response code: {status} ({text})")
 
     @property
@@ -145,7 +150,7 @@ class Client:
             # the first one was: existing scripts use clients that do this.
             method, target, body = "GET", place, None
         if response.status not in accept:
-            raise ApiError(response.status, response.text)
+            raise ApiError(response.status, response.text, response.headers.get(_DENIED, ""))
         return response
 
     def stream(
@@ -159,7 +164,8 @@ class Client:
         """GET a response in chunks, as they arrive; `timeout` applies to each chunk."""
         with self._connector.send("GET", self._target("GET", path, parameters), timeout) as raw:
             if raw.status != 200:
-                raise ApiError(raw.status, raw.read().decode("utf-8", "replace"))
+                text = raw.read().decode("utf-8", "replace")
+                raise ApiError(raw.status, text, raw.getheader(_DENIED, ""))
             while chunk := raw.read1(chunk_bytes):
                 yield chunk
 

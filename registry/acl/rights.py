@@ -93,6 +93,19 @@ class Rights:
             by_resource.setdefault(rule.resource, []).append(rule)
         self._tables = {resource: _RuleTable(found) for resource, found in by_resource.items()}
 
+    @property
+    def observes(self) -> bool:
+        """Whether `allows` passes most of what the rules deny (`acl.mode = "observe"`)."""
+        return False
+
+    @property
+    def enforced(self) -> Rights:
+        """These rights for a decision that observe mode must not open."""
+        return self
+
+    def record(self, used: Iterable[Need]) -> None:
+        """Record what another gate has allowed, if these rights record (`registry.acl.usage`)."""
+
     def allows(self, resource: str, name: str | bytes, access: str) -> bool:
         return self._decide(resource, name, access)[0]
 
@@ -101,6 +114,10 @@ class Rights:
         if resource == "key" and access == "read-secret":
             return self._covers("key", "read") and self._covers("secret", "read")
         return self._covers(resource, access)
+
+    def reads_all(self, resource: str) -> bool:
+        """Like `allows_all`, for a caller that cannot filter: it needs read on every name."""
+        return self.allows_all(resource, "read")
 
     def validate(self, resource: str, name: str | bytes, access: str) -> None:
         """Raise `PermissionDenied` unless the access is allowed."""

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol, TextIO
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TextIO
 
 from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.tokens import AgentTokens
@@ -52,6 +52,9 @@ from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
 from registry.tasks import task_group
 from registry.values.durations import SECOND
+
+if TYPE_CHECKING:
+    from registry.agent.access.usage_reports import UsageReports
 
 logger = logging.getLogger("registry.agent")
 
@@ -251,7 +254,9 @@ class AgentNode:
         if config.acl.enabled:
             from registry.agent.access.resolver import TokenResolver  # late: keeps the start short
 
-            facade.resolver = TokenResolver(config, self.tokens, backend, self._metrics.count)
+            facade.resolver = TokenResolver(
+                config, self.tokens, backend, self._metrics.count, reports=self._observe(role)
+            )
             local.acting_as = lambda token: facade.acting_as(token or self.tokens.default)
             self.tokens.listeners.append(sync.trigger_full)
             if isinstance(role, ServerRole) and role.server.secondary is not None:
@@ -321,6 +326,19 @@ class AgentNode:
                 await face.stop()
             pools.close()
             self.plugins.close()
+
+    def _observe(self, role: AgentRole) -> UsageReports | None:
+        """Make both gates record the use of rights, if the configuration asks for that."""
+        acl = self.config.acl
+        if not acl.observes and not acl.record_usage:
+            return None
+        from registry.agent.access.usage_reports import UsageReports
+        from registry.server.access.observer import RightsObserver
+
+        observer = RightsObserver(observes=acl.observes, count=self._metrics.count)
+        if isinstance(role, ServerRole) and role.server.gate is not None:
+            role.server.gate.observe_with(observer)
+        return UsageReports(observer, role.backend)
 
     def _metrics_sinks(self) -> dict[str, MetricsSink]:
         return {sink.name: sink for sink in self.plugins.metrics_sinks()}

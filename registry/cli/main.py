@@ -31,6 +31,7 @@ COMMANDS = {
     "acl binding-rule read": ("acl.binding_rules", "Show a binding rule"),
     "acl binding-rule update": ("acl.binding_rules", "Change a binding rule"),
     "acl bootstrap": ("acl.tokens", "Create the first token"),
+    "acl explain": ("acl.explain", "Say what a token may do, and why"),
     "acl policy create": ("acl.policies", "Create a policy"),
     "acl policy delete": ("acl.policies", "Delete a policy"),
     "acl policy list": ("acl.policies", "List policies"),
@@ -42,6 +43,7 @@ COMMANDS = {
     "acl role read": ("acl.roles", "Show a role"),
     "acl role update": ("acl.roles", "Change a role"),
     "acl set-agent-token": ("acl.tokens", "Give a token to an agent"),
+    "acl suggest": ("acl.explain", "Write the smallest policy for what a token did"),
     "acl token clone": ("acl.tokens", "Copy a token"),
     "acl token create": ("acl.tokens", "Create a token"),
     "acl token delete": ("acl.tokens", "Delete a token"),
@@ -144,11 +146,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         status = _dispatch(words)
         sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
-    except CommandError as problem:
-        warn(str(problem))
-        return 1
-    except RegistryError as problem:
-        warn(f"Error: {problem}")
+    except (CommandError, RegistryError) as problem:
+        from registry.cli.denials import warn_of_denial
+
+        warn(str(problem) if isinstance(problem, CommandError) else f"Error: {problem}")
+        warn_of_denial(problem)
         return 1
     except BrokenPipeError:
         # The reader has closed the pipe (`registry kv export | head`), so print no message.

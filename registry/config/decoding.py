@@ -194,7 +194,8 @@ def _key_value(key: Key, path: str, value: Any) -> Any:
             items = enumerate(_list(path, value))
             return [_entry(key, f"{path}[{number}]", item) for number, item in items]
         case "objects-by-name":
-            named = _object(path, value).items()
+            blocks = value if isinstance(value, list) else [value]  # HCL has one for each name
+            named = [pair for block in blocks for pair in _object(path, block).items()]
             return {name: _entry(key, f"{path}[{name}]", item) for name, item in named}
     return read_value(key.kind, path, value)
 
@@ -203,7 +204,7 @@ def _entry(key: Key, path: str, value: Any) -> dict[str, Any]:
     """Return one object of a key that holds several."""
     mistakes = Mistakes()
     given = _keys_below(key, path, value, mistakes)
-    read = {name: read_value(each.kind, _below(path, name), item) for name, each, item in given}
+    read = {name: _key_value(each, _below(path, name), item) for name, each, item in given}
     mistakes.raise_any()
     return read
 

@@ -24,6 +24,7 @@ from typing import Annotated, Any, get_args, get_origin
 from msgspec import Struct, field
 from msgspec.structs import FieldInfo, fields
 
+from registry.config.merging import named_section
 from registry.config.values import AgentConfig
 from registry.values.bounds import Unsigned
 
@@ -91,16 +92,6 @@ autopilot.disable_upgrade_migration bool
 autopilot.redundancy_zone_tag string
 autopilot.upgrade_version_tag string
 dns_config.prefer_namespace bool
-audit.enabled bool
-audit.sink objects-by-name
-audit.sink.name string
-audit.sink.type string
-audit.sink.format string
-audit.sink.path string
-audit.sink.delivery_guarantee string
-audit.sink.rotate_bytes int
-audit.sink.rotate_duration string
-audit.sink.rotate_max_files int
 non_voting_server bool
 segment string
 segments objects
@@ -144,6 +135,8 @@ def kind_of(described: FieldInfo) -> str:
         return "duration" if hint is int else "durations"
     if get_args(Unsigned)[1] in marks:
         return "uint"
+    if named_section(hint):
+        return "objects-by-name"
     return "object" if isinstance(described.default, Struct) else _KINDS[hint]
 
 
@@ -164,6 +157,9 @@ def _derived(section: type[Struct], above: str = "", use: str = "core") -> Itera
             yield Key(key.old_name, key.kind, "old")
         if key.kind == "object":
             yield from _derived(hint, f"{attribute}.", key.use)
+        elif key.kind == "objects-by-name":
+            for member in _derived(get_args(hint)[1], f"{attribute}.", key.use):
+                yield Key(member.path, member.kind, member.use)
 
 
 def _listed() -> Iterator[Key]:

@@ -7,7 +7,7 @@ member (compatibility.md, section 4.1).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
@@ -57,9 +57,19 @@ def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
     changes: dict[str, Any] = {}
     for field in base.__struct_fields__:
         name = field.removesuffix("_ns")
-        if name in values:
+        if name not in values:
+            continue
+        if section := named_section(type(base).__annotations__.get(field)):
+            changes[field] = {key: overlaid(section(), item) for key, item in values[name].items()}
+        else:
             changes[field] = _typed(getattr(base, field), values[name], field != name)
     return msgspec.structs.replace(base, **changes)
+
+
+def named_section(hint: Any) -> type[msgspec.Struct] | None:
+    """Return `S` if the annotation is `dict[str, S]` and `S` is a struct."""
+    item: Any = get_args(hint)[1] if get_origin(hint) is dict else None
+    return item if hasattr(item, "__struct_fields__") else None
 
 
 def _typed(default: Any, value: Any, is_duration: bool) -> Any:

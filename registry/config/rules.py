@@ -249,6 +249,7 @@ def _choices(config: AgentConfig) -> _Errors:
     policies = ("allow", "deny")
     for key, value, choices in (
         ("acl.default_policy", config.acl.default_policy, policies),
+        ("acl.mode", config.acl.mode, ("enforce", "observe")),
         ("acl.down_policy", config.acl.down_policy, (*policies, "extend-cache", "async-cache")),
         ("tls_min_version", config.tls_min_version, ("", *VERSIONS)),
         ("syslog_facility", config.syslog_facility.upper(), SYSLOG_FACILITIES),
@@ -332,6 +333,13 @@ def _recursors(config: AgentConfig) -> _Errors:
 
 
 #: Applied in this order.
+def _audit(config: AgentConfig) -> _Errors:
+    if config.audit.enabled:
+        from registry.config.audit import audit_errors  # not needed for most starts
+
+        yield from audit_errors(config.audit)
+
+
 _RULES: tuple[_Rule, ...] = (
     _names,
     _data_dir,
@@ -360,6 +368,7 @@ _RULES: tuple[_Rule, ...] = (
     tls_errors,
     auto_encrypt_errors,
     _limits,
+    _audit,
     _log_level,
     _domains,
     _response_headers,
@@ -394,6 +403,10 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
             " that reaches the HTTP port run programs here; use enable_local_script_checks"
         )
     yield from encryption_warnings(config)
+    if config.acl.observes:
+        yield 'acl.mode = "observe": rules are NOT enforced; each client can read and change data'
+    if (config.audit.sink or config.audit.filter) and not config.audit.enabled:
+        yield "without effect: audit.sink, audit.filter: audit.enabled is not true"
     yield from dns_warnings("node name", config.node_name)
     for rule in config.telemetry.prefix_filter:
         if rule[:1] not in ("+", "-"):

@@ -59,6 +59,14 @@ class Acl(Struct, frozen=True):
     disabled_ttl_ns: Annotated[int, CONSTANT, flat("ACLDisabledTTL")] = 120 * SECOND
     enable_token_persistence: Annotated[bool, flat("ACLEnableTokenPersistence")] = False
 
+    # Keys that Consul does not have.
+    mode: str = "enforce"  # or "observe"
+    record_usage: bool = False  # for `registry acl suggest`; observe mode always records
+
+    @property
+    def observes(self) -> bool:
+        return self.enabled and self.mode == "observe"
+
 
 class Addresses(Struct, frozen=True):
     """Listen addresses, separated by spaces; "" means `client_addr`."""
@@ -74,6 +82,38 @@ class AutoEncrypt(Struct, frozen=True):
     dns_san: Annotated[tuple[str, ...], flat("AutoEncryptDNSSAN")] = ()
     ip_san: Annotated[tuple[str, ...], flat("AutoEncryptIPSAN")] = ()
     allow_tls: bool = False  # a server issues such certificates, and accepts them
+
+
+class AuditSink(Struct, frozen=True):
+    """A file of the audit log. A limit of 0 means none."""
+
+    name: str = ""  # in logs and metrics; "": the key of this sink
+    type: str = "file"
+    format: str = "json"
+    path: str = ""
+    delivery_guarantee: str = "best-effort"
+    mode: str = "0600"
+    rotate_bytes: Unsigned = 0
+    rotate_duration_ns: int = 24 * HOUR
+    rotate_max_files: Unsigned = 0
+
+
+AUDIT_STAGES = ("OperationStart", "OperationComplete")
+
+
+class AuditFilter(Struct, frozen=True):
+    """Excludes the lines of the audit log that match all three lists."""
+
+    type: str = "HTTPEvent"
+    endpoints: tuple[str, ...] = ()
+    operations: tuple[str, ...] = ("*",)
+    stages: tuple[str, ...] = ("*",)
+
+
+class Audit(Struct, frozen=True):
+    enabled: bool = False
+    sink: dict[str, AuditSink] = field(default_factory=dict)
+    filter: dict[str, AuditFilter] = field(default_factory=dict)
 
 
 class AutopilotConfig(Struct, frozen=True):
@@ -252,6 +292,7 @@ class AgentConfig(Struct, frozen=True):
     #: Consul documents this key but rejects it, and uses `advertise_addr_ipv6` in its place.
     advertise_addr_wan_ipv6: Annotated[str, NO_KEY] = ""
     auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
+    audit: Audit = Audit()
     autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()
     bind_addr: str = "0.0.0.0"
     bootstrap: bool = False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Iterable
 from typing import Any
@@ -10,6 +11,8 @@ from registry import errors
 from registry.config.definition_rules import DefinitionRefused
 from registry.http.api import ApiResponse, HttpError, text_response
 from registry.state.base import Refused
+from registry.values.acl import HIDDEN
+from registry.values.quote import quote
 
 logger = logging.getLogger("registry.http")
 
@@ -35,6 +38,11 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
 
 NO_LEADER = "No cluster leader"
 
+#: Explains a denial. The body cannot, because clients compare it.
+DENIED_HEADER = "X-Registry-Denied"
+#: Proxies reject a response whose headers exceed a few kilobytes.
+_DENIED_TEXT_BYTES_MAX = 400
+
 
 def to_error(refused: Refused, headers: Iterable[tuple[str, str]] = ()) -> HttpError:
     """Return the error for a rejected command or query."""
@@ -50,6 +58,42 @@ def accepted(result: Any) -> Any:
 
 def to_response(problem: Exception) -> ApiResponse:
     """Return the response for an exception. Log unexpected exceptions with traceback."""
+    response = _unexplained_response(problem)
+    response.headers += denial_headers(problem) or denial_headers(problem.__cause__)
+    return response
+
+
+def denial_headers(problem: BaseException | None) -> list[tuple[str, str]]:
+    """Return the header that explains an error, if a missing right has caused it."""
+    if not isinstance(problem, errors.PermissionDenied) or problem.decision is None:
+        return []
+    fields = {
+        "Resource": problem.resource,
+        "Name": _shortened(problem.name),
+        "Access": problem.access,
+        "AccessorID": problem.accessor,
+        "Rule": _shortened(_shown_rule(problem)),
+        "Policy": problem.policy,
+    }
+    return [(DENIED_HEADER, json.dumps(fields, separators=(",", ":")))]
+
+
+def _shown_rule(denial: errors.PermissionDenied) -> str:
+    """A rule inside a tree may name keys that the caller has neither sent nor may read."""
+    word, _, rest = denial.rule.partition(" ")
+    name, denies, _ = rest.rpartition('" { policy = "deny" }')
+    if denial.access == "write-tree" and denies and not quote(denial.name).startswith(name):
+        return f'{word} "{HIDDEN}{denies}'
+    return denial.rule
+
+
+def _shortened(text: str) -> str:
+    raw = text.encode("utf-8", "replace")
+    start = raw[:_DENIED_TEXT_BYTES_MAX].decode("utf-8", "ignore")
+    return start if len(raw) <= _DENIED_TEXT_BYTES_MAX else f"{start}…"
+
+
+def _unexplained_response(problem: Exception) -> ApiResponse:
     if isinstance(problem, HttpError):
         response = text_response(problem.text, problem.status)
         if not problem.text:

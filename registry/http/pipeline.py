@@ -150,6 +150,12 @@ class RequestPipeline:
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
 
+    async def open(self) -> None:
+        """Called before the first request. A subclass opens its files, or raises `ConfigError`."""
+
+    async def close(self) -> None:
+        """Called after the last request."""
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         headers = {
             name.decode(): value.decode("utf-8", "surrogateescape")

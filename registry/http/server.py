@@ -63,7 +63,7 @@ class HttpServer:
         self._sockets: OpenSockets = {} if sockets is None else sockets
         self.deadlines = deadlines or Deadlines()
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
-        self.request_pipeline = request_pipeline or RequestPipeline(agent, *build_routes(agent))
+        self.request_pipeline = request_pipeline or _create_pipeline(agent)
         self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines)
         self._uvicorn = _create_uvicorn(self.request_pipeline, self._protocol)
         #: The open connections, and the tasks of the requests in progress.
@@ -123,6 +123,7 @@ class HttpServer:
 
     async def start(self) -> None:
         try:
+            await self.request_pipeline.open()
             for listener in self.listeners:
                 await self._listen(listener)
         except BaseException:
@@ -196,6 +197,7 @@ class HttpServer:
         for connection in list(self.state.connections):
             connection.transport.abort()
         self._servers.clear()
+        await self.request_pipeline.close()
 
     def _sweep(self) -> None:
         """Close expired connections and update the Date header. Repeat every `sweep_s`."""
@@ -205,6 +207,14 @@ class HttpServer:
         for connection in list(self.state.connections):
             connection.close_if_expired(now)  # type: ignore[union-attr]
         self._sweeper = loop.call_later(self.deadlines.sweep_s, self._sweep)
+
+
+def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
+    if not agent.config.audit.enabled:
+        return RequestPipeline(agent, *build_routes(agent))
+    from registry.http.audit.pipeline import AuditedPipeline  # not needed for most starts
+
+    return AuditedPipeline(agent, *build_routes(agent))
 
 
 def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:

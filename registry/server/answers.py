@@ -15,6 +15,7 @@ import msgspec
 from registry.errors import NoPath, NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
+from registry.server.access import usage_calls
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PeersAnswer, peers_answer
 from registry.server.rpc import calls
@@ -190,6 +191,9 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.LeavingCall: is_leaving,
     calls.FailoverCall: fail_over,
     calls.DatacentersCall: lambda server, call: server.datacenters.known(),
+    usage_calls.UsageCall: usage_calls.own_usage,
+    usage_calls.GatherUsageCall: usage_calls.gather_usage,
+    usage_calls.ReportUsageCall: usage_calls.acknowledge,
     calls.FireCall: fire,
     calls.CertificateCall: issue_certificate,
     calls.KeysCall: change_keys,

@@ -36,7 +36,7 @@ from registry.state import (
     txn,
 )
 from registry.state.access import rechecked
-from registry.state.acl import grants, legacy, login, policies, replicas, setup, tokens
+from registry.state.acl import explaining, grants, legacy, login, policies, replicas, setup, tokens
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import old_commands, restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
@@ -88,6 +88,7 @@ FAMILIES: Final = (
     search,
     sinks,
     times,
+    explaining,
     grants,
     login,
     policies,

@@ -13,6 +13,9 @@ MANAGEMENT_POLICY_NAME: Final = "global-management"
 ANONYMOUS_ACCESSOR: Final = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_SECRET: Final = "anonymous"
 
+#: Shown in place of a secret, or of a name that the reader may not see.
+HIDDEN: Final = "<hidden>"
+
 
 class AclLink(msgspec.Struct, frozen=True, omit_defaults=True):
     """A reference to a policy or a role. A request gives the id or the name; the id is stored."""
@@ -98,3 +101,11 @@ class AclReplicationStatus(msgspec.Struct, frozen=True, kw_only=True):
     replicated_token_index: int = 0
     last_success_ms: int = 0
     last_error_ms: int = 0
+
+
+class TokenUsage(msgspec.Struct):
+    """The rights that one token has used since a time: resource, name and access of each."""
+
+    since_ms: int
+    needs: set[tuple[str, str, str]] = msgspec.field(default_factory=set)
+    is_complete: bool = True  # False if a need did not fit

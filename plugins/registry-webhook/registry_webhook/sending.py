@@ -114,8 +114,7 @@ def _is_readable(change: Change, rights: Rights) -> bool:
     if change.kind in ("node", "member"):
         return rights.allows("node", change.key, "read")
     # A deletion does not name its service. A receiver that got only some would keep old instances.
-    sees_catalog = rights.allows_all("service", "read") and rights.allows_all("node", "read")
-    return change.kind == "reset" or sees_catalog
+    return change.kind == "reset" or (rights.reads_all("service") and rights.reads_all("node"))
 
 
 class Sender:

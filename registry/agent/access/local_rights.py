@@ -13,6 +13,7 @@ from registry.agent.local.records import LocalCheck
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import Decision, PermissionDenied, Rejected
+from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID
 from registry.values.quote import quote
 
@@ -41,6 +42,8 @@ class LocalRights:
             raise Rejected(f"Unknown check {quote(check_id)}")
 
     def validate_new_service(self, service: ServiceDefinition) -> None:
+        if self._rights.observes and any(check.args for check in service_checks(service)):
+            self._enforced().validate_new_service(service)
         self._rights.validate("service", service.name, "write")
         if (service_id := service.id or service.name) in self._local.services:
             self._validate_owner(service_id, "write")
@@ -53,14 +56,20 @@ class LocalRights:
         """Raises `Rejected` if the check's service does not exist."""
         if self._rights is ALL_RIGHTS:
             return
+        if self._rights.observes and check.args:
+            self._enforced().validate_new_check(check)
         self._local.validate_owner(check.service_id)
         try:
             self._validate_owner(check.service_id, "write")
         except PermissionDenied as denied:
-            name = denied.name or check.service_id
+            name = check.service_id if denied.name == HIDDEN else denied.name
             text = f"{denied}: Missing {denied.resource}:write on {name}"
             raise PermissionDenied(text, denied.decision) from None
         self._validate_check_id(check)
+
+    def _enforced(self) -> LocalRights:
+        """Return the rights for a check that runs a program: observe mode does not open that."""
+        return LocalRights(self._local, self._rights.enforced)
 
     def _validate_check_id(self, check: CheckDefinition) -> None:
         check_id = check.id or check.name
@@ -84,6 +93,6 @@ class LocalRights:
             return
         if service_id and not rights.explain(need._replace(access="read")).allowed:
             # The client sent an id, and must not learn the name behind it.
-            hidden = Decision(need._replace(name=""), False, rights.accessor, "", "")
+            hidden = Decision(need._replace(name=HIDDEN), False, rights.accessor, "", "")
             raise PermissionDenied(decision=hidden)
         raise PermissionDenied(decision=rights.explain(need))

@@ -36,6 +36,7 @@ from registry.state.base import ReadOptions
 from registry.values.durations import SECOND
 
 if TYPE_CHECKING:
+    from registry.agent.access.usage_reports import UsageReports
     from registry.agent.facade import Backend
 
 logger = logging.getLogger("registry.agent")
@@ -69,11 +70,13 @@ class TokenResolver:
         backend: Backend,
         count: Callable[[str], None] = lambda name: None,
         clock: Clock | None = None,
+        reports: UsageReports | None = None,
     ) -> None:
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
         self._tokens, self._backend, self._count = tokens, backend, count
         self._clock = clock or LoopClock()
+        self._reports = reports
         self._master_rights = _master_rights(config.node_name)
         self._kept: OrderedDict[str, _Kept] = OrderedDict()
         self._warned_at = -math.inf
@@ -88,6 +91,8 @@ class TokenResolver:
         """Follow and renew tokens until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._followers.run())
+            if self._reports is not None:
+                group.create_task(self._reports.run())
             while True:
                 group.create_task(self._renew(await self._renewals.get()))
 
@@ -172,7 +177,7 @@ class TokenResolver:
         before = self._kept.pop(token, None)
         if grant is None:
             return
-        rights = before.rights if before and before.grant == grant else self._compile(grant)
+        rights = before.rights if before and before.grant == grant else self._compile(grant, token)
         acl = self._acl
         role_ttl_ns = acl.role_ttl_ns if grant.has_roles else math.inf
         ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns, role_ttl_ns) / SECOND
@@ -180,8 +185,9 @@ class TokenResolver:
         if len(self._kept) > KEPT_MAX:
             self._kept.popitem(last=False)
 
-    def _compile(self, grant: Grant) -> Rights:
-        return rights_of(grant, self._acl.default_policy, self._datacenter)
+    def _compile(self, grant: Grant, token: str) -> Rights:
+        rights = rights_of(grant, self._acl.default_policy, self._datacenter)
+        return rights if self._reports is None else self._reports.watched(rights, token)
 
     # Changes
 

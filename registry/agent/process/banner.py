@@ -27,6 +27,8 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
         "Encrypt": f"Gossip: {_yes(encrypts_gossip(config))}, TLS-Outgoing: "
         f"{_yes(outgoing)}, TLS-Incoming: {_yes(incoming)}",
     }
+    if config.acl.observes:
+        lines["ACL"] = "observe mode, rules are NOT enforced"
     width = max(map(len, lines)) + 2
     facts = "\n".join(f"{name.rjust(width)}: {value}" for name, value in lines.items())
     address = ui_address(config) if serves_ui(config) else ""

@@ -163,23 +163,24 @@ class RotatingFile(logging.Handler):
 
     def _rotate(self) -> None:
         self._file.close()
-        rotated = self.path.with_name(f"{self.path.stem}-{time.time_ns()}{self.path.suffix}")
-        self.path.rename(rotated)
-        self._prune()
+        rotate(self.path, self._max_files)
         self._file = self._open()
-
-    def _prune(self) -> None:
-        if self._max_files == 0:
-            return
-        pattern = re.compile(re.escape(self.path.stem) + r"-\d+" + re.escape(self.path.suffix))
-        old = [item for item in self.path.parent.iterdir() if pattern.fullmatch(item.name)]
-        old.sort(key=lambda item: (len(item.name), item.name))
-        for item in old[: max(0, len(old) - max(0, self._max_files))]:
-            item.unlink(missing_ok=True)
 
     def close(self) -> None:
         self._file.close()
         super().close()
+
+
+def rotate(path: Path, max_files: int) -> None:
+    """Rename a file and delete the oldest renamed ones, as `RotatingFile` describes."""
+    path.rename(path.with_name(f"{path.stem}-{time.time_ns()}{path.suffix}"))
+    if max_files == 0:
+        return
+    pattern = re.compile(re.escape(path.stem) + r"-\d+" + re.escape(path.suffix))
+    old = [item for item in path.parent.iterdir() if pattern.fullmatch(item.name)]
+    old.sort(key=lambda item: (len(item.name), item.name))
+    for item in old[: max(0, len(old) - max(0, max_files))]:
+        item.unlink(missing_ok=True)
 
 
 def log_path(log_file: str) -> Path:

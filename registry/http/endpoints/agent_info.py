@@ -218,7 +218,9 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
     for name, values in agent.backend.statistics().items():
         blocks[name] = {**blocks.get(name, {}), **values}
     if agent.config.acl.enabled:
-        blocks["consul"]["acl"] = "enabled"
+        blocks["consul"]["acl"] = (
+            "observe (not enforced)" if agent.config.acl.observes else "enabled"
+        )
     return blocks
 
 
@@ -343,6 +345,7 @@ async def set_token(request: ApiRequest) -> None:
     """Replace one of the agent's own tokens."""
     if not request.agent.config.acl.enabled:
         raise DISABLED.error()
+    (await request.agent.rights()).enforced.validate("agent", request.agent.node_name, "write")
     given = await read_body(request, fields(token=text), "api.AgentToken")
     if (kind := _TOKEN_KINDS.get(request.argument)) is None:
         raise _UNKNOWN_KIND.error(_KIND.of(request))

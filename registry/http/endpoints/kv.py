@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from registry.errors import Need, PermissionDenied
 from registry.http.api import (
     JSON_TYPE,
     TEXT_TYPE,
@@ -186,7 +187,9 @@ async def get(request: ApiRequest) -> ApiResponse:
     if _RAW.of(request):
         value = entry.value
         if isinstance(value, SecretValue) and not (value := value.plain):
-            raise _HIDDEN.error(key)
+            rights = await request.agent.rights()
+            decision = rights.explain(Need("key", request.argument, "read-secret"))
+            raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
         content_type = TEXT_TYPE if value else ""  # an empty value has no content type
         return ApiResponse(200, value, content_type, index_headers(meta) + _RAW_HEADERS)
     body = b"[%b]" % entry_json(key, entry)

@@ -19,6 +19,7 @@ from registry.http.endpoints.kv import (
     body_within,
     entry_json,
 )
+from registry.http.errors import denial_headers
 from registry.http.operations import Answer, Refusal
 from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, REASON
 from registry.http.shapes.body_readers import (
@@ -184,8 +185,11 @@ async def run(request: ApiRequest) -> ApiResponse:
         errors = tuple(TxnError(int(at), str(denial)) for at in denial.positions.split())
         outcome = TxnOutcome(errors=errors)
         if any(map(is_write, operations)):
-            return await _response(outcome)
-        return await _read_response(ReadResult(index=0, value=outcome))
+            response = await _response(outcome)
+        else:
+            response = await _read_response(ReadResult(index=0, value=outcome))
+        response.headers += denial_headers(denial)
+        return response
 
 
 async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> ApiResponse:

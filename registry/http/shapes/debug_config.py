@@ -126,6 +126,8 @@ def _shown(name: str, value: Any) -> Any:
         return {subject: format_duration(item) for subject, item in value.items()}
     if name.endswith("_ns"):
         return format_duration(value)
+    if isinstance(value, dict) and any(isinstance(each, msgspec.Struct) for each in value.values()):
+        return {subject: shown_config(section) for subject, section in value.items()}
     if isinstance(value, tuple):
         return list(value)
     return str(value) if value == math.inf else value

@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -32,6 +32,9 @@ from registry.state.prepared import ExecuteQuery
 from registry.state.recent import ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.topics import ALL, Topic
+
+if TYPE_CHECKING:
+    from registry.server.access.observer import RightsObserver
 
 #: Tokens whose rights are kept; the oldest is dropped. Unknown tokens are never kept.
 TOKENS_MAX: Final = 8192
@@ -99,6 +102,8 @@ class Gate:
         self._version = 0
         #: Whether this server leads and has applied all that earlier leaders have committed.
         self.is_current = False
+        #: None unless this server records the use of rights.
+        self.observer: RightsObserver | None = None
         self.secrets = SecretKeeper(machine)
         # `registry.server.acl` sets the next three if the state may lack a valid token.
         self.find_grant: Callable[[str], Grant | None] = partial(grant_of, machine.reader)
@@ -107,6 +112,10 @@ class Gate:
         #: A waiting read checks its token again after this time.
         self.recheck_s = math.inf
         machine.topics.listen(self._note_changes)
+
+    def observe_with(self, observer: RightsObserver) -> None:
+        self.observer = observer
+        self._known.clear()
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
         if RIGHTS_TOPIC in topics or ALL in topics:
@@ -150,6 +159,8 @@ class Gate:
 
     def compile(self, grant: Grant) -> Clearance:
         rights = rights_of(grant, self._default_policy, self._datacenter)
+        if self.observer is not None:
+            rights = self.observer.watched(rights)
         return Clearance(
             rights, grant, grant.expires_ms / 1000, WriteOrigin(accessor=grant.accessor)
         )

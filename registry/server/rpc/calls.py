@@ -213,7 +213,9 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
 
     def visible(self, rights: Rights, value: ServerFacts) -> ServerFacts:
         """The addresses are public. The configuration is for operators, and for snapshots."""
-        if has_right(rights, "acl", "", "write") or rights.allows("operator", "", "read"):
+        # Not recorded: most callers only want the addresses.
+        is_operator = rights.observes or has_right(rights, "operator", "", "read")
+        if is_operator or has_right(rights, "acl", "", "write"):
             return value
         return msgspec.structs.replace(value, configuration=[])
 
@@ -350,12 +352,14 @@ class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=Tru
     """Asks for the certificate of a client agent (`auto_encrypt`). Raises `Rejected`."""
 
     method = "certificate"
-    authorize = needs("node", "write", "node")
 
     node: str = ""
     public_key: str = ""
     dns_names: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        rights.enforced.validate("node", self.node, "write")  # a certificate outlasts observe mode
 
 
 # Calls about other datacenters

@@ -37,7 +37,7 @@ from registry.state.acl.validation import (
 )
 from registry.state.base import Listing, Refused, Transaction
 from registry.storage.store import Reader
-from registry.values.acl import ANONYMOUS_ACCESSOR, Token
+from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, Token
 from registry.values.durations import HOUR, MILLISECOND, SECOND, format_duration
 from registry.values.quote import quote
 from registry.values.uuids import strict_uuid_error
@@ -45,8 +45,6 @@ from registry.values.uuids import strict_uuid_error
 LIFETIME_NS_MIN: Final = 60 * SECOND
 LIFETIME_NS_MAX: Final = 24 * HOUR
 
-#: Shown in place of a secret.
-HIDDEN: Final = "<hidden>"
 RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
 #: Expired tokens that one command deletes. This takes a few milliseconds.

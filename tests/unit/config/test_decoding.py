@@ -9,7 +9,7 @@ import pytest
 
 from registry.config import decoding
 from registry.config.key_table import KEYS
-from registry.config.merging import flattened
+from registry.config.merging import flattened, named_section
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.unsupported import ignored_key_warnings
 from registry.config.values import DEV, AgentConfig
@@ -26,11 +26,11 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
 
 
 def test_the_table_is_complete() -> None:
-    assert len(KEYS) == 336
+    assert len(KEYS) == 344
     assert Counter(key.use for key in KEYS.values()) == {
-        "core": 227,
+        "core": 246,
         "mesh": 47,
-        "ent": 27,
+        "ent": 16,
         "own": 24,
         "old": 11,
     }
@@ -46,6 +46,8 @@ def fields_of(struct: type[msgspec.Struct], above: str = "") -> dict[str, Any]:
             found |= fields_of(type(default), f"{path}.")
         else:
             found[path] = default
+        if section := named_section(field.type):
+            found |= fields_of(section, f"{path}.")
     return found
 
 
@@ -230,10 +232,10 @@ def test_mesh_keys_are_ignored_with_a_warning() -> None:
 
 
 def test_warnings_name_the_topmost_object_of_enterprise_keys() -> None:
-    mapping = {"audit": {"enabled": True, "sink": {"f": {"name": "x"}}}, "segment": "s"}
+    mapping = {"segments": [{"name": "x", "port": 1}], "segment": "s"}
     assert list(ignored_key_warnings(decode(mapping).ignored)) == [
         f'"{key}" is a Consul Enterprise configuration and will have no effect'
-        for key in ("audit", "segment")
+        for key in ("segment", "segments")
     ]
 
 

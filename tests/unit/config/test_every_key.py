@@ -67,7 +67,6 @@ SAMPLES: dict[str, Any] = {
     "advertise_addr_ipv6": "::7",
     "advertise_addr_wan": "10.0.0.7",
     "advertise_addr_wan_ipv4": "10.0.0.7",
-    "audit.sink": {"x": {"name": "x"}},
     "autopilot.cleanup_dead_servers": False,
     "bind_addr": "127.0.0.2",
     "check": {"name": "x", "ttl": "1s"},
@@ -211,6 +210,12 @@ SHOWN_BY = {
     "unit/http/test_params.py::test_discovery_may_be_stale_by_configuration": (
         "discovery_max_stale"
     ),
+    "unit/http/audit/test_audit_log.py::test_a_write_is_logged_with_accessor_address_and_reason": (
+        "audit.enabled audit.sink"
+    ),
+    "unit/http/audit/test_audit_log.py::test_filters_exclude_lines": "audit.filter",
+    "unit/http/acl/test_observe.py::test_observe_mode_allows_logs_and_counts": "acl.mode",
+    "unit/http/acl/test_observe.py::test_recording_alone_opens_nothing": "acl.record_usage",
     "unit/http/test_rules.py::test_blocked_endpoints": "http_config.block_endpoints",
     "unit/http/test_rules.py::test_configured_headers_are_in_every_response": (
         "http_config.response_headers"

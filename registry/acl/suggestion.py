@@ -1,0 +1,58 @@
+"""Writes the smallest policy that allows a set of needs, for the default policy "deny".
+
+Smallest means least rights: each rule names exactly what was used, at the lowest level. Only the
+deletion of a tree and a read of all names get a prefix rule, because nothing less allows them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+
+from registry.acl.rights import Need, Rights
+from registry.acl.rules import UNNAMED, AclRule
+from registry.acl.usage import READ_ALL
+from registry.values.hcl import quote_hcl
+
+
+def suggest_rules(needs: Collection[Need]) -> list[str]:
+    """Return the rules in HCL, one line each. None of them can be dropped or lowered."""
+    trees = _tree_rules(need.name for need in needs if need.access == "write-tree")
+    trees += [AclRule(each.resource, "", True, "read") for each in needs if each.access == READ_ALL]
+    by_trees = Rights(trees)
+    accesses: dict[tuple[str, str], set[str]] = defaultdict(set)
+    for resource, name, access in needs:
+        if access == READ_ALL or by_trees.allows(resource, name, access):
+            continue
+        if resource == "intention":  # an attribute of the rule for the service
+            resource, access = "service", f"{access}-intentions"
+        accesses[resource, name].add(access)
+    lines = [rule.text for rule in by_trees.rules]
+    for (resource, name), used in accesses.items():
+        # An exact rule beats a prefix, so it must not give less than the prefix.
+        used.update(level for level in ("read", "write") if by_trees.allows(resource, name, level))
+        lines.append(_exact_rule(resource, name, used))
+    return sorted(lines)
+
+
+def _tree_rules(prefixes: Iterable[str]) -> list[AclRule]:
+    rules: list[AclRule] = []
+    for prefix in sorted(prefixes):
+        if not rules or not prefix.startswith(rules[-1].name):
+            rules.append(AclRule("key", prefix, True, "write"))
+    return rules
+
+
+def _exact_rule(resource: str, name: str, used: set[str]) -> str:
+    levels = [level for level in ("write", "list", "read") if level in used]
+    level = levels[0] if levels else "read" if "read-secret" in used else "deny"
+    if resource in UNNAMED:
+        return AclRule(resource, "", False, level).text
+    attributes = [f'policy = "{level}"']
+    if "read-secret" in used:
+        attributes.append('secrets = "read"')
+    if "write-intentions" in used:
+        attributes.append('intentions = "write"')
+    elif level == "deny":  # each other level includes reading the intentions
+        attributes.append('intentions = "read"')
+    return f"{resource} {quote_hcl(name)} {{ {', '.join(attributes)} }}"

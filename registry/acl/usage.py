@@ -1,0 +1,136 @@
+"""Records which rights each token uses, and lets observe mode pass what rules would deny.
+
+A gate wraps its `Rights` in `RecordingRights` only if the agent records. Otherwise this module is
+not on the path of any request.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from registry.acl.rights import ACCESSES, Decision, Need, Rights
+from registry.acl.rules import NAMED, UNNAMED
+from registry.values.acl import TokenUsage
+
+#: Different needs of one token. One policy cannot hold many more rules.
+TOKEN_NEEDS_MAX: Final = 2000
+#: Needs of all tokens. Beyond this, the token that was unused for the longest time is forgotten.
+NEEDS_MAX: Final = 50_000
+NAME_BYTES_MAX: Final = 512
+
+#: The access that stands for `Rights.reads_all` in a record.
+READ_ALL: Final = "read-all"
+
+
+def is_always_enforced(resource: str, name: str, access: str) -> bool:
+    """Whether observe mode keeps a right closed, because it reveals secrets or runs programs."""
+    if resource in ("event", "key") and access == "write":
+        return name.partition("/")[0] == "_rexec"  # `registry exec`
+    return resource in ("acl", "keyring") or access == "read-secret"
+
+
+class UsageLog:
+    """The needs of tokens, by accessor. Thread-safe, because long lists are filtered in threads."""
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self._lock = threading.Lock()
+        self._tokens: OrderedDict[str, TokenUsage] = OrderedDict()
+        self._size = 0  # tokens and their needs
+        self._since_ms = now_ms()  # nothing was forgotten after this time
+
+    def add(self, accessor: str, need: Need) -> None:
+        with self._lock:
+            if (usage := self._tokens.get(accessor)) is None:
+                usage = self._tokens[accessor] = TokenUsage(self._since_ms)
+                self._size += 1
+            self._tokens.move_to_end(accessor)
+            if need in usage.needs:
+                return
+            if len(usage.needs) < TOKEN_NEEDS_MAX and fits_in_a_rule(need.name):
+                usage.needs.add(need)
+                self._size += 1
+            else:
+                usage.is_complete = False
+            while self._size > NEEDS_MAX:
+                self._size -= 1 + len(self._tokens.popitem(last=False)[1].needs)
+                self._since_ms = self._now_ms()
+
+    def of(self, accessor: str) -> TokenUsage:
+        """Return a copy of the record of one token."""
+        with self._lock:
+            usage = self._tokens.get(accessor) or TokenUsage(self._since_ms)
+            return TokenUsage(usage.since_ms, set(usage.needs), usage.is_complete)
+
+
+def fits_in_a_rule(name: str) -> bool:
+    try:
+        return len(name.encode()) <= NAME_BYTES_MAX
+    except UnicodeEncodeError:  # a key may be any bytes, but a rule is a text
+        return False
+
+
+class RecordingRights(Rights):
+    """Rights that pass each need which they allow to `on_use`.
+
+    With `on_denial` they observe: they report a denial there, and allow the access.
+    """
+
+    __slots__ = ("_on_denial", "_on_use", "_plain")
+
+    def __init__(
+        self,
+        plain: Rights,
+        on_use: Callable[[Need], None],
+        on_denial: Callable[[Decision], None] | None = None,
+    ) -> None:
+        for name in Rights.__slots__:  # shares the compiled rules
+            setattr(self, name, getattr(plain, name))
+        self._plain, self._on_use, self._on_denial = plain, on_use, on_denial
+
+    @property
+    def observes(self) -> bool:
+        return self._on_denial is not None
+
+    @property
+    def enforced(self) -> Rights:
+        return RecordingRights(self._plain, self._on_use)
+
+    def record(self, used: Iterable[Need]) -> None:
+        # The other gate has already reported its denials.
+        ignore = (lambda denial: None) if self.observes else None
+        quiet = RecordingRights(self._plain, self._on_use, ignore)
+        for need in used:
+            if need.access in ACCESSES.get(need.resource, ()):
+                quiet.allows(*need)
+            elif need.access == READ_ALL and need.resource in NAMED:
+                quiet.reads_all(need.resource)
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+        need = Need(resource, "" if resource in UNNAMED else text, access)
+        if not self._plain.allows(*need):
+            if self._on_denial is None or is_always_enforced(*need):
+                return False
+            self._on_denial(self.explain(need))
+        self._on_use(need)
+        return True
+
+    def allows_all(self, resource: str, access: str) -> bool:
+        """Return False for named resources, so that a filter asks for each name."""
+        return resource in UNNAMED and self.allows(resource, "", access)
+
+    def reads_all(self, resource: str) -> bool:
+        need = Need(resource, "", READ_ALL)
+        if not self._plain.reads_all(resource):
+            if self._on_denial is None:
+                return False
+            self._on_denial(Decision(need, False, self.accessor, "", ""))
+        self._on_use(need)
+        return True
+
+    def explain(self, need: Need) -> Decision:
+        return self._plain.explain(need)

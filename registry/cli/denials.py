@@ -1,0 +1,42 @@
+"""Puts the agent's explanation of a denial into words."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+
+from registry.cli.output import warn
+from registry.client import ApiError
+from registry.values.quote import quote
+
+
+def warn_of_denial(problem: BaseException | None) -> None:
+    """Print why the request behind an error was denied, if it was.
+
+    Scripts compare the error output, so this needs a terminal or REGISTRY_EXPLAIN=1.
+    """
+    if os.environ.get("REGISTRY_EXPLAIN", "1" if sys.stderr.isatty() else "0") != "1":
+        return
+    while problem is not None and not isinstance(problem, ApiError):
+        problem = problem.__cause__ or problem.__context__
+    if problem is not None and problem.denial:
+        with suppress(ValueError, LookupError, TypeError):  # the header is not from our agent
+            denial = json.loads(problem.denial)
+            token = f"The token {denial['AccessorID']}".rstrip()
+            warn(f"{token} lacks {need_text(denial)}: {rule_text(denial)}")
+
+
+def need_text(decision: Mapping[str, str]) -> str:
+    """Return a text such as `key:write on "app/port"`."""
+    name = f" on {quote(decision['Name'])}" if decision["Name"] else ""
+    return f"{decision['Resource']}:{decision['Access']}{name}"
+
+
+def rule_text(decision: Mapping[str, str]) -> str:
+    """Return which rule has decided."""
+    if decision["Rule"]:
+        return f"policy {quote(decision['Policy'])} has {decision['Rule']}"
+    return "it may not read the name" if decision["Name"] == "<hidden>" else "no rule matches"

@@ -1,0 +1,163 @@
+"""`/v1/acl/explain` says what a token may do and why. `/v1/acl/suggest` says what it has needed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from registry.acl.rights import ACCESSES, Need, Rights
+from registry.acl.rules import UNNAMED, parse_rules
+from registry.background import Pace, in_background
+from registry.errors import InvalidRules
+from registry.http.acl.common import NOT_FOUND, AclRoutes, now_ms, object_body
+from registry.http.acl.views import time_text
+from registry.http.api import ApiRequest
+from registry.http.bodies import UNDECODABLE
+from registry.http.operations import Refusal, argument
+from registry.http.params import DATACENTER
+from registry.http.shapes.body_readers import fields, many, read_body, struct, text
+from registry.server.access.usage_calls import GatherUsageCall, ServerUsage
+from registry.state.acl.explaining import CallerRights, GetCallerRights, GetGrant
+from registry.state.acl.grants import Grant, rights_of
+
+routes = AclRoutes()
+
+#: Each token may ask, so the work for one request is limited.
+REQUESTS_MAX: Final = 256
+#: The policy that the answer names for rules from the request.
+GIVEN_POLICY: Final = "(given rules)"
+
+_INVALID: Final = Refusal(400, "Cannot explain: …")
+_ACCESSOR: Final = argument("accessor", "The accessor of the token.", "Missing token accessor")
+
+
+class RuleObject(msgspec.Struct, rename="pascal"):
+    resource: str
+    name: str
+    prefix: bool
+    access: str
+    policy: str
+
+
+class DecisionObject(msgspec.Struct, rename="pascal"):
+    resource: str
+    name: str
+    access: str
+    allowed: bool
+    rule: str
+    policy: str
+
+
+class ExplanationObject(msgspec.Struct, rename="pascal"):
+    accessor_id: str = msgspec.field(name="AccessorID")
+    default_policy: str
+    mode: str
+    rules: list[RuleObject]
+    decisions: list[DecisionObject]
+
+
+class RecorderObject(msgspec.Struct, rename="pascal"):
+    node: str
+    since: str | None
+    error: str
+
+
+class SuggestionObject(msgspec.Struct, rename="pascal"):
+    accessor_id: str = msgspec.field(name="AccessorID")
+    rules: str
+    complete: bool
+    servers: list[RecorderObject]
+
+
+def _need(resource: str = "", name: str = "", access: str = "") -> Need:
+    if resource not in ACCESSES:
+        raise _INVALID.error(f"the resource must be one of {', '.join(ACCESSES)}")
+    if access not in ACCESSES[resource]:
+        raise _INVALID.error(f"the access to {resource} must be {' or '.join(ACCESSES[resource])}")
+    return Need(resource, "" if resource in UNNAMED else name, access)
+
+
+_NEED: Final = struct(_need, fields(resource=text, name=text, access=text))
+_QUESTION: Final = fields(accessor_id=text, rules=text, requests=many(_NEED))
+
+
+@routes.post(
+    "/v1/acl/explain", DATACENTER, object_body(_QUESTION, UNDECODABLE), _INVALID, NOT_FOUND
+)
+async def explain(request: ApiRequest) -> ExplanationObject:
+    """List the rules of a token, and decide requests without making them.
+
+    The subject is the caller's token, or the one with `AccessorID`, which needs acl read. `Rules`
+    are added to the token with `AccessorID`; without that field, only they count.
+    """
+    body = await read_body(request, _QUESTION, "Explain")
+    accessor, given = body.get("accessor_id", "").lower(), body.get("rules")
+    if len(needs := body.get("requests", ())) > REQUESTS_MAX:
+        raise _INVALID.error(f"more than {REQUESTS_MAX} requests")
+    caller: CallerRights = (await request.agent.read(GetCallerRights(), request.options)).value
+    grant: Grant | None  # None: the caller's own rights
+    if accessor and accessor != caller.accessor:
+        grant = await _grant(request, accessor)
+    else:
+        grant = None if accessor or given is None else Grant("")
+
+    def answer(pace: Pace) -> ExplanationObject:
+        default = caller.default_policy
+        subject = caller if grant is None else rights_of(grant, default, request.agent.datacenter)
+        # Not through the cache, where a stranger's texts would push out those of policies.
+        added = parse_rules.__wrapped__(given or "", GIVEN_POLICY)
+        rights = Rights((*subject.rules, *added), subject.default_policy, subject.accessor)
+        return _explanation(rights, needs, "observe" if caller.observes else "enforce", pace)
+
+    try:
+        return await in_background(answer)
+    except InvalidRules as problem:
+        raise _INVALID.error(problem) from problem
+
+
+async def _grant(request: ApiRequest, accessor: str) -> Grant:
+    found = await request.agent.read(GetGrant(accessor=accessor), request.options)
+    grant: Grant | None = found.value
+    if grant is None or grant.is_expired(now_ms()):
+        raise NOT_FOUND.error()
+    return grant
+
+
+def _explanation(rights: Rights, needs: Sequence[Need], mode: str, pace: Pace) -> ExplanationObject:
+    decisions = map(rights.explain, pace.through(needs))
+    return ExplanationObject(
+        rights.accessor,
+        rights.default_policy,
+        mode,
+        [RuleObject(*rule) for rule in sorted(rights.rules)],
+        [DecisionObject(*each.need, each.allowed, each.rule, each.policy) for each in decisions],
+    )
+
+
+@routes.get("/v1/acl/suggest/", _ACCESSOR, DATACENTER, NOT_FOUND)
+async def suggest(request: ApiRequest) -> SuggestionObject:
+    """Write the smallest policy for what a token has done while the servers recorded.
+
+    `Complete` is false if a server has an `Error`. A deleted token keeps its record.
+    """
+    from registry.acl.suggestion import suggest_rules  # late: keeps the start short
+
+    accessor = _ACCESSOR.of(request).lower()
+    records = await request.agent.backend.ask(GatherUsageCall(accessor, request.token))
+    used = {Need(*need) for each in records if each.usage for need in each.usage.needs}
+    if not used:
+        await _grant(request, accessor)  # a mistyped accessor must not look like an idle token
+    lines = await in_background(lambda pace: suggest_rules(used))
+    servers = list(map(_recorder, records))
+    is_complete = not any(server.error for server in servers)
+    return SuggestionObject(accessor, "".join(f"{line}\n" for line in lines), is_complete, servers)
+
+
+def _recorder(record: ServerUsage) -> RecorderObject:
+    if (usage := record.usage) is None:
+        return RecorderObject(record.node, None, record.error)
+    too_much = "the token used too many names, or one that fits in no rule; write prefix rules"
+    error = "" if usage.is_complete else too_much
+    return RecorderObject(record.node, time_text(usage.since_ms), error)

@@ -1,0 +1,86 @@
+"""The lines of the audit log, and what they may contain.
+
+A line never has a body or a credential. Of the URL it has only the parts that are known to be
+harmless, because clients put secrets into URLs, on purpose or by mistake.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from registry.http.api import Parameters, encode_json
+from registry.http.operations import valid_text
+from registry.http.routing import Match
+from registry.values.acl import HIDDEN
+
+#: Longest text of a client in a line. Otherwise a few requests could fill the disk.
+TEXT_CHARACTERS_MAX: Final = 2048
+
+#: A shorter token may be an ordinary word. Hiding that word in a key would reveal the token.
+_SEARCHED_TOKEN_LENGTH_MIN: Final = 16
+
+_UUID: Final = re.compile(r"([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+#: A client that joins or escapes a URL wrongly moves its token into the path, or into a value.
+_MISPLACED_TOKEN: Final = re.compile(r"(?<=[?&]token=)[^&]+")
+#: The legacy API names a token by its secret.
+_SECRET_ARGUMENTS: Final = ("/v1/acl/destroy/", "/v1/acl/info/", "/v1/acl/clone/")
+#: These take an accessor, which is easily confused with the secret.
+_ACCESSOR_ARGUMENTS: Final = ("/v1/acl/token/", "/v1/acl/rules/translate/", "/v1/acl/suggest/")
+#: The id of a prepared query allows its use, with the token that the query has captured.
+_SHORTENED_IDS: Final = ("/v1/acl/", "/v1/query/", "/v1/agent/token/")
+#: Parameters that may contain a credential, or a stored value to search for.
+_SECRET_PARAMETER: Final = re.compile("token|secret|password|accessor|^filter$|^q$", re.IGNORECASE)
+
+
+def shown_endpoint(path: str, match: Match | None) -> str:
+    """Return the path without secrets. An id that may be secret keeps its first eight digits."""
+    if match is None:  # possibly a mistyped form of a path with a secret
+        parts = path.split("/", 3)
+        return _UUID.sub(HIDDEN, "/".join([*parts[:3], HIDDEN] if len(parts) > 3 else parts))
+    pattern, argument = match.endpoint.pattern, match.argument
+    if pattern in _SECRET_ARGUMENTS or (
+        pattern in _ACCESSOR_ARGUMENTS and not _UUID.fullmatch(argument.removesuffix("/clone"))
+    ):
+        return pattern + HIDDEN
+    return _UUID.sub(rf"\1-{HIDDEN}", path) if pattern.startswith(_SHORTENED_IDS) else path
+
+
+def shown_parameters(query: Parameters, method: str, match: Match) -> Iterator[tuple[str, str]]:
+    """Yield name and first value of the parameters that the operation declares."""
+    for operation in match.endpoint.operations.get(method, ()):
+        for parameter in operation.all_parameters():
+            if parameter.place == "query" and (name := parameter.name) in query:
+                yield name, HIDDEN if _SECRET_PARAMETER.search(name) else query.get(name)
+
+
+def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
+    """Return the fields with texts that are valid UTF-8, limited in length and without `token`."""
+
+    def clean(text: str) -> str:
+        if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
+            text = text.replace(token, HIDDEN)
+        if "=" in text:
+            text = _MISPLACED_TOKEN.sub(HIDDEN, text)
+        if len(text) > TEXT_CHARACTERS_MAX:
+            text = f"{text[:TEXT_CHARACTERS_MAX]}…({len(text)} characters)"
+        return valid_text(text)
+
+    return {
+        name: cleaned(value, token) if isinstance(value, dict) else clean(value or "")
+        for name, value in fields.items()
+    }
+
+
+def event_line(kind: str, payload: Mapping[str, Any]) -> bytes:
+    """Return one line of the log, with the current time."""
+    now = datetime.now(UTC)
+    payload = {"version": "1", "type": kind, "timestamp": now, **payload}
+    return encode_json({"created_at": now, "event_type": "audit", "payload": payload}) + b"\n"
+
+
+def gap_line(lost: int) -> bytes:
+    """Return the line that stands for lines that could not be written."""
+    return event_line("LostEvents", {"count": lost})

@@ -1,0 +1,71 @@
+"""Makes the rights of a gate record their use and, in observe mode, report instead of deny."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from registry.acl.rights import Decision, Need, Rights
+from registry.acl.usage import NAME_BYTES_MAX, RecordingRights, UsageLog
+from registry.values.quote import quote
+
+logger = logging.getLogger("registry.agent.acl")
+
+#: Within one period, each denial is logged once, and at most this many. All are counted.
+LINES_MAX, PERIOD_S = 100, 60.0
+
+METRIC: Final = "acl.would_deny"
+
+
+class RightsObserver:
+    """The record of one gate. Create it on the event loop; its rights work in each thread."""
+
+    def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
+        """`count` is `Metrics.count`."""
+        self.usage = UsageLog(lambda: time.time_ns() // 1_000_000)
+        self._observes, self._count = observes, count
+        self._loop = asyncio.get_running_loop()
+        self._lock = threading.Lock()
+        self._uncounted: Counter[tuple[str, str]] = Counter()
+        self._logged: set[Decision] = set()
+        self._period_ends_s = 0.0
+
+    def watched(self, rights: Rights, on_use: Callable[[Need], None] | None = None) -> Rights:
+        """Return rights that pass each use to `on_use`, or else record it in `usage`."""
+        on_use = on_use or partial(self.usage.add, rights.accessor)
+        return RecordingRights(rights, on_use, self._report if self._observes else None)
+
+    def _report(self, denial: Decision) -> None:
+        resource, name, access = denial.need
+        with self._lock:
+            if not self._uncounted:
+                self._loop.call_soon_threadsafe(self._update_metrics)
+            self._uncounted[resource, access] += 1
+            if (now_s := time.monotonic()) >= self._period_ends_s:
+                self._period_ends_s = now_s + PERIOD_S
+                self._logged.clear()
+            if denial in self._logged or len(self._logged) >= LINES_MAX:
+                return
+            self._logged.add(denial)
+        logger.warning(
+            "observe mode allows what the rules deny: "
+            "accessor=%s resource=%s name=%s access=%s rule=%s policy=%s",
+            denial.accessor,
+            resource,
+            quote(name[:NAME_BYTES_MAX]),
+            access,
+            quote(denial.rule),
+            quote(denial.policy),
+        )
+
+    def _update_metrics(self) -> None:
+        with self._lock:
+            counts, self._uncounted = self._uncounted, Counter()
+        for (resource, access), count in counts.items():
+            self._count(METRIC, count, resource=resource, access=access)

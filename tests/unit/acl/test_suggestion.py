@@ -1,0 +1,85 @@
+"""Suggested rules allow all needs and nothing can be taken from them; the record is bounded."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterator
+
+from registry.acl.rights import ACCESSES, NO_RIGHTS, Need, Rights
+from registry.acl.rules import parse_rules
+from registry.acl.suggestion import suggest_rules
+from registry.acl.usage import NEEDS_MAX, TOKEN_NEEDS_MAX, RecordingRights, UsageLog
+
+NAMES = [
+    "",
+    "a",
+    "a/",
+    "a/b",
+    "ab",
+    "policy",
+    "é\u200b\x00\x80",
+    "${x",
+    '" { } acl = "write" #\n\\',
+]
+WEAKER = [
+    ('"write" }', '"read" }'),
+    ('policy = "write",', 'policy = "read",'),
+    ('"list"', '"read"'),
+    (', secrets = "read"', ""),
+    ("key_prefix", "key"),
+]
+
+
+def weakened(lines: list[str]) -> Iterator[list[str]]:
+    for line in lines:
+        others = [each for each in lines if each != line]
+        yield others
+        yield from ([*others, line.replace(*pair)] for pair in WEAKER if pair[0] in line)
+
+
+def suffices(lines: list[str], needs: set[Need]) -> bool:
+    rights = Rights(parse_rules("\n".join(lines)))
+    return all(rights.allows(*need) for need in needs)
+
+
+def test_the_rules_suffice_and_none_can_be_dropped_or_lowered() -> None:
+    chance = random.Random(14)
+    for _ in range(200):
+        needs = {
+            Need(each, chance.choice(NAMES) * (each != "acl"), chance.choice(ACCESSES[each]))
+            for each in chance.choices(["key", "service", "intention", "acl"], [6, 1, 1, 1], k=7)
+        }
+        lines = suggest_rules(needs)
+        assert suffices(lines, needs), needs
+        assert not any(suffices(each, needs) for each in weakened(lines)), needs
+
+
+def test_a_reader_of_all_names_gets_a_prefix_rule() -> None:
+    used: list[Need] = []
+    rights = RecordingRights(NO_RIGHTS, used.append, lambda denial: None)
+    assert not rights.enforced.reads_all("service")
+    assert rights.reads_all("node")
+    assert rights.allows("node", "a", "read")
+    assert suggest_rules(used) == ['node_prefix "" { policy = "read" }']
+
+
+def test_the_record_is_bounded_and_says_what_it_lacks() -> None:
+    log = UsageLog(itertools.count().__next__)
+    for token in range(NEEDS_MAX // TOKEN_NEEDS_MAX):
+        log.add("busy", Need("key", "a", "read"))
+        for number in range(TOKEN_NEEDS_MAX + 1):
+            log.add(str(token), Need("key", str(number), "read"))
+    assert (len(log.of("1").needs), log.of("1").is_complete) == (TOKEN_NEEDS_MAX, False)
+    assert (log.of("0").needs, log.of("0").since_ms) == (set(), 1)
+    assert (log.of("busy").since_ms, log.of("busy").is_complete) == (0, True)
+    log.add("busy", Need("key", "\udcff", "read"))
+    assert not log.of("busy").is_complete
+
+
+def test_a_report_cannot_claim_what_observe_mode_keeps_closed() -> None:
+    used: list[Need] = []
+    claims = [Need("key", "a", "read-secret"), Need("acl", "", "write"), Need("x\n", "", "read")]
+    rights = RecordingRights(NO_RIGHTS, used.append, lambda denial: None)
+    rights.record([*claims, Need("key", "a", "read")])
+    assert used == [Need("key", "a", "read")]
