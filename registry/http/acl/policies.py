@@ -36,7 +36,9 @@ from registry.values.acl import AclLink, AclRole, Policy
 routes = AclRoutes()
 
 BY_POLICY: Final = Parameter("policy", "List only those that link the policy with this id.")
-INVALID_LINKS: Final = rejections("No such …", "Service identity …", "Node identity …")
+INVALID_LINKS: Final = rejections(
+    "No such …", "Too many …", "Service identity …", "Node identity …"
+)
 
 _POLICY_ID: Final = argument("id", "The id of the policy.", "Bad request: Missing policy ID")
 _POLICY_NAME: Final = argument("name", "The policy's name.", "Bad request: Missing policy Name")

@@ -10,12 +10,13 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from registry.errors import Rejected, Unavailable
+from registry.errors import Overloaded, Rejected, Unavailable
 from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.reading.long_reads import answer_on_snapshot
+from registry.server.rpc.calls import RelayCall
 from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.tables import AclCommand, AclQuery
 from registry.state.acl.tokens import CreateToken
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 #: The shortest time between two checks of a waiting read's token in the primary.
 _RECHECK_S_MIN: Final = 1.0
+#: Open calls to the primary. This ends the circle between two that name each other as the primary.
+_RELAYED_MAX: Final = 1024
 
 
 class SecondaryAcl:
@@ -36,7 +39,8 @@ class SecondaryAcl:
         self._server, self._gate, self._settings = server, gate, settings
         #: Returns the agent's current replication token.
         self.replication_token: Callable[[], str] = lambda: ""
-        self.primary = RemoteBackend(settings.primary, server.datacenters.relay)
+        self.primary = RemoteBackend(settings.primary, self._relay)
+        self._relayed = 0
         self.grants = PrimaryGrants(settings, server.machine, self._ask_primary)
         self.replication = AclReplication(
             settings.primary,
@@ -85,6 +89,18 @@ class SecondaryAcl:
             # Open calls form the cluster. They must not wait for another datacenter.
             await self.grants.refresh(token, waits=bool(token) or not is_open)
             self._gate.forget(token)
+
+    async def _relay(self, call: RelayCall) -> bytes:
+        if self._relayed >= _RELAYED_MAX:
+            raise Overloaded(
+                "too many requests wait for the primary datacenter; if this lasts, check that "
+                "all servers have the same primary_datacenter"
+            )
+        self._relayed += 1
+        try:
+            return await self._server.datacenters.relay(call)
+        finally:
+            self._relayed -= 1
 
     async def _ask_primary(self, secret: str) -> Grant | None:
         answer = await self.primary.read(ResolveToken(secret=secret), ReadOptions())

@@ -96,11 +96,9 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> AclRole | Refused:
         role = replace(self.role, id=self.role.id.lower() or self.new_id)
-        unknown = [link.id for link in role.policies if link.id and not POLICIES.find(tx, link)]
         error = (
             naming_error(tx, ROLES, role, is_new=not self.role.id)
-            or (f"No such policy with ID: {unknown[0]}" if unknown else None)
-            or links_error(tx, POLICIES, role.policies)
+            or links_error(tx, POLICIES, role.policies, of_role=True)
             or identities_error(role)
         )
         if error:

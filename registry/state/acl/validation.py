@@ -17,6 +17,8 @@ _Holder = TypeVar("_Holder", Token, AclRole)
 
 NAME_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
+#: Links or identities of one kind in a token or role. This bounds the time of a command.
+_ITEMS_MAX: Final = 1000
 
 
 def lookup_error(noun: str, record_id: str) -> str | None:
@@ -45,9 +47,15 @@ def naming_error(
     return None
 
 
-def links_error(reader: Reader, table: NamedTable[Any], links: tuple[AclLink, ...]) -> str | None:
+def links_error(
+    reader: Reader, table: NamedTable[Any], links: tuple[AclLink, ...], *, of_role: bool = False
+) -> str | None:
+    if len(links) > _ITEMS_MAX:
+        return f"Too many {table.noun} links: at most {_ITEMS_MAX} are allowed"
     for link in links:
         if table.find(reader, link) is None:
+            if of_role and link.id:
+                return f"No such policy with ID: {link.id}"
             wanted = f"ID {quote(link.id)}" if link.id else f"name {quote(link.name)}"
             return f"No such ACL {table.noun} with {wanted}"
     return None
@@ -59,6 +67,8 @@ def is_identity_name(name: str) -> bool:
 
 def identities_error(holder: Token | AclRole) -> str | None:
     noun = "token" if isinstance(holder, Token) else "role"
+    if max(len(holder.service_identities), len(holder.node_identities)) > _ITEMS_MAX:
+        return f"Too many identities: at most {_ITEMS_MAX} of each kind are allowed"
     for service in holder.service_identities:
         subject = f"Service identity {quote(service.service_name)}"
         if not service.service_name:

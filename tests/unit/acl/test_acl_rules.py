@@ -1,0 +1,114 @@
+"""Rule texts, the rights that they give, and the translation of legacy rules."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import time
+
+import pytest
+
+from registry.acl.legacy import translate_rules
+from registry.acl.rights import Decision, Need, Rights
+from registry.acl.rules import RULES_LENGTH_MAX, AclRule, parse_rules, rules_error
+from registry.errors import PermissionDenied
+from registry.rpc.faults import error_of, fault_of
+
+WRITE_ALL = 'key_prefix "" { policy = "write" } '
+SECRETS = 'key_prefix "a" { policy = "read" secrets = "read" } '
+
+
+@pytest.mark.parametrize(
+    ("rules", "name", "access", "allowed"),
+    [
+        pytest.param(WRITE_ALL, "a", "read-secret", False, id="write shows no secret"),
+        pytest.param(SECRETS, "ab", "read-secret", True, id="secrets"),
+        pytest.param(SECRETS, "b", "read-secret", False, id="the default shows no secret"),
+        pytest.param(
+            SECRETS + 'key "ab" { policy = "deny" }', "ab", "read-secret", False, id="needs read"
+        ),
+        pytest.param(
+            SECRETS + 'key "ab" { policy = "read" secrets = "deny" }',
+            "ab",
+            "read-secret",
+            False,
+            id="denied secret",
+        ),
+        pytest.param(
+            WRITE_ALL + 'key "é" { policy = "read" }',
+            b"\xc3",
+            "write-tree",
+            False,
+            id="half a character",
+        ),
+        pytest.param(
+            '{"key": [{"a": {"policy": "deny"}}], "key": []}',
+            "a",
+            "read",
+            False,
+            id="repeated member",
+        ),
+        pytest.param('KEY "a" { Policy = "DENY" }', "a", "read", False, id="capitals"),
+        pytest.param("", "a", "fly", False, id="unknown access"),
+    ],
+)
+def test_decisions_about_keys(rules: str, name: str | bytes, access: str, allowed: bool) -> None:
+    assert Rights(parse_rules(rules), "allow").allows("key", name, access) is allowed
+
+
+def test_shortcuts_agree_with_the_decisions_about_single_names() -> None:
+    chance = random.Random(1)
+    names = ["".join(each) for size in range(4) for each in itertools.product("abz", repeat=size)]
+    levels = ("read", "list", "write", "write", "deny")
+    for _ in range(200):
+        rules = [
+            AclRule("key", chance.choice(("", "a", "ab", "b")), chance.random() < 0.7, level)
+            for level in chance.choices(levels, k=3)
+        ]
+        rights = Rights(rules, chance.choice(("allow", "deny")))
+        for access in ("read", "list", "write"):
+            each = all(rights.allows("key", name, access) for name in names)
+            assert rights.allows_all("key", access) is each, rules
+        below = all(rights.allows("key", name, "write") for name in names if name[:1] == "a")
+        assert rights.allows("key", "a", "write-tree") is below, rules
+
+
+def test_a_denial_keeps_its_decision_across_rpc() -> None:
+    rule = 'node_prefix "db" { policy = "read" }'
+    with pytest.raises(PermissionDenied) as raised:
+        Rights(parse_rules(rule, "viewer"), accessor="id").validate("node", "db1", "write")
+    received = error_of(fault_of(raised.value))
+    assert isinstance(received, PermissionDenied)
+    assert received.decision == Decision(Need("node", "db1", "write"), False, "id", rule, "viewer")
+
+
+@pytest.mark.parametrize("name", ['a" { policy = "write" } key "b', "${", "\\", "\n\0é\u2028"])
+def test_no_name_escapes_from_the_text_of_its_rule(name: str) -> None:
+    rule = AclRule("key", name, False, "read")
+    assert parse_rules(f"{rule.text} {rule.text}") == (rule, rule)
+
+
+@pytest.mark.parametrize(
+    ("start", "part", "end"),
+    [('a = "', "${", ""), ("", "a{}", "?"), ("", "a ", "{}"), ("a=", "[", ""), ("", "/*", "")],
+)
+def test_hostile_texts_are_rejected_quickly(start: str, part: str, end: str) -> None:
+    began = time.thread_time()
+    assert rules_error(start + part * (RULES_LENGTH_MAX // len(part) - 9) + end)
+    assert time.thread_time() - began < 2.5  # quadratic work takes many times longer
+
+
+def test_a_text_has_a_maximum_length() -> None:
+    assert "use several policies" in str(rules_error(" " * (RULES_LENGTH_MAX + 1)))
+
+
+@pytest.mark.parametrize(
+    "legacy",
+    [
+        '# a\nkey "a" { /* b */ policy = "read" }, key "ab" { policy = "deny" } acl = "read" // c',
+        '{"service": {"web": {"policy": "read", "intentions": "write"}}, "operator": "read"}',
+        'key = { "a" = { policy = "write" sentinel { code = <<E\nx "${\nE\n } } } other = [1]',
+    ],
+)
+def test_translated_rules_give_the_same_rights(legacy: str) -> None:
+    assert parse_rules(translate_rules(legacy)) == parse_rules(legacy, legacy=True) != ()

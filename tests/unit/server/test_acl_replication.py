@@ -1,0 +1,221 @@
+"""The state of access control: its replication, lookups in the primary, expiry and backups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.rules import parse_rules
+from registry.errors import NoPath, Overloaded, PermissionDenied
+from registry.server.acl.duties import AclDuties
+from registry.server.acl.primary_grants import PrimaryGrants
+from registry.server.acl.replication import AclReplication
+from registry.server.acl.settings import AclSettings
+from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
+from registry.state.acl.legacy import ListLegacyTokens
+from registry.state.acl.policies import DeletePolicy, GetPolicy, SetPolicy
+from registry.state.acl.replicas import (
+    DropReplicas,
+    GetReplicas,
+    ListAclVersions,
+    Replicas,
+    StoreReplicas,
+)
+from registry.state.acl.setup import MANAGEMENT_LINKS, BootstrapAcl, SetUpAcl
+from registry.state.acl.tokens import CreateToken, DeleteToken, ListTokens, UpdateToken
+from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.changes import Cursor
+from registry.state.kv import KvSet
+from registry.values.acl import AclLink, Policy, Token
+from registry.values.durations import HOUR
+from support.state import Replica
+
+VERSIONS = ListAclVersions(with_tokens=True)
+
+
+class Datacenter(Replica):
+    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        return ReadResult(index=self.index_of(query), value=self.ask(query))
+
+    async def propose(self, command: Command) -> Any:
+        return self.apply(command)
+
+    def token(self, **fields: Any) -> Token:
+        token: Token = self.apply(CreateToken(token=Token(**fields)))
+        return token
+
+    def denying(self, name: str) -> tuple[AclLink]:
+        policy = Policy(name=name, rules='key "a" { policy = "deny" }')
+        return (AclLink(self.apply(SetPolicy(policy=policy)).id),)
+
+
+class Pair:
+    """Two datacenters. After each replicated command, no `denied` token may read the key "a"."""
+
+    def __init__(self) -> None:
+        self.one, self.two = Datacenter(), Datacenter()
+        self.one.apply(SetUpAcl())
+        self.denied: list[Token] = []
+        self.now_s = 0.0
+        self.failure: Exception | None = None
+        self.replication = AclReplication(
+            "dc1", self.one.read, self.two.read, self._propose, with_tokens=True
+        )
+
+    async def _propose(self, command: Command) -> None:
+        assert self.two.apply(command) is None
+        for token in self.denied:
+            assert not reads(grant_of(self.two.machine.reader, token.secret_id), "allow")
+
+    async def copy(self) -> None:
+        assert await self.replication.copy(self.one.ask(VERSIONS))
+        assert self.two.ask(VERSIONS) == self.one.ask(VERSIONS)
+
+    @asynccontextmanager
+    async def lookups(self, **settings: Any) -> AsyncIterator[PrimaryGrants]:
+        async def ask(secret: str) -> Grant | None:
+            if self.failure:
+                raise self.failure
+            return grant_of(self.one.machine.reader, secret)
+
+        chosen = AclSettings(primary="dc1", **settings)
+        grants = PrimaryGrants(chosen, self.two.machine, ask, lambda: self.now_s)
+        async with asyncio.TaskGroup() as group:
+            running = group.create_task(grants.run())
+            yield grants
+            running.cancel()
+
+
+def reads(grant: Grant | None, default_policy: str = "deny") -> bool:
+    return grant is not None and rights_of(grant, default_policy, "dc2").allows("key", "a", "read")
+
+
+async def found(grants: PrimaryGrants, secret: str) -> Grant | None:
+    await grants.refresh(secret)
+    return grants.find(secret)
+
+
+async def test_a_token_is_never_without_its_denying_policy() -> None:
+    pair = Pair()
+    one, old = pair.one, pair.one.denying("name")
+    token = one.token(policies=old)
+    pair.denied.append(token)
+    listing = one.ask(VERSIONS)
+    one.apply(UpdateToken(token=replace(token, policies=one.denying("later"))))
+    assert not await pair.replication.copy(listing)
+    one.apply(UpdateToken(token=token))
+    await pair.copy()
+    one.apply(DeletePolicy(id=old[0].id))
+    new = one.denying("name")
+    one.apply(UpdateToken(token=replace(token, policies=new)))
+    await pair.copy()
+    assert pair.two.ask(GetPolicy(link=AclLink(name="name"))).id == new[0].id
+
+
+async def test_replication_follows_a_restore_and_leaves_local_tokens() -> None:
+    pair = Pair()
+    backup, local = pair.one.dump(), pair.two.token(local=True)
+    for number in range(140):
+        pair.one.token(local=number < 70)
+    await pair.copy()
+    assert len(pair.two.ask(ListTokens())) == 72
+    pair.one.restore(backup)
+    await pair.copy()
+    assert [each.accessor_id for each in pair.two.ask(ListTokens())][1:] == [local.accessor_id]
+
+
+@pytest.mark.parametrize(
+    ("policy", "known", "unknown"),
+    [
+        ("deny", False, False),
+        ("allow", True, True),
+        ("extend-cache", True, False),
+        ("async-cache", True, False),
+    ],
+)
+async def test_down_policies(policy: str, known: bool, unknown: bool) -> None:
+    pair = Pair()
+    secret = pair.one.token(policies=MANAGEMENT_LINKS).secret_id
+    async with pair.lookups(down_policy=policy) as grants:
+        assert reads(await found(grants, secret))
+        pair.failure = Overloaded()
+        with pytest.raises(Overloaded):
+            await found(grants, "other")
+        pair.failure = NoPath()
+        assert reads(await found(grants, secret))
+        pair.now_s += 31
+        for default in ("allow", "deny"):
+            assert reads(await found(grants, secret), default) is known
+            assert reads(await found(grants, "other"), default) is unknown
+
+
+async def test_neither_a_kept_answer_nor_the_down_policy_revives_a_replicated_token() -> None:
+    pair = Pair()
+    token = pair.one.token()
+    async with pair.lookups(replicates_tokens=True, down_policy="allow") as grants:
+        assert await found(grants, token.secret_id)
+        await pair.copy()
+        pair.one.apply(DeleteToken(accessor=token.accessor_id))
+        await pair.copy()
+        pair.failure = NoPath()
+        assert await found(grants, token.secret_id) is None
+
+
+async def test_old_copies_of_tokens_do_not_count_after_replication_is_turned_off() -> None:
+    pair = Pair()
+    async with pair.lookups() as grants:
+        assert await found(grants, pair.two.token().secret_id) is None
+
+
+async def test_the_leader_deletes_expired_tokens() -> None:
+    state = Datacenter()
+    state.apply(SetUpAcl())
+    server: Any = SimpleNamespace(machine=state.machine, propose=state.propose, secondary=None)
+    gate: Any = SimpleNamespace()
+    async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+        leading = group.create_task(AclDuties(server, gate, AclSettings(primary="dc1")).lead())
+        state.now_ms = 1 << 42  # in the next century
+        later = state.apply(CreateToken(token=Token(), ttl_ns=HOUR))
+        state.now_ms = 1
+        state.apply_all([CreateToken(token=Token(), ttl_ns=HOUR)] * 70)
+        state.now_ms += 3_600_000
+        with state.machine.topics.waiting((RIGHTS_TOPIC,)) as reaped:
+            await reaped.event.wait()
+        leading.cancel()
+    assert [each.accessor_id for each in state.ask(ListTokens())][1:] == [later.accessor_id]
+
+
+def test_change_sinks_get_no_rows_of_access_control() -> None:
+    state = Datacenter()
+    journal = state.machine.start_recording()
+    state.apply(SetUpAcl(master_secret="root"))
+    state.apply(DeleteToken(accessor=state.token(policies=state.denying("a")).accessor_id))
+    state.apply(KvSet(key=b"a", value=b""))
+    assert [cursor.index for cursor, _ in journal.read(Cursor(0, 0), 99)] == [state.index]
+
+
+@pytest.mark.parametrize("query", [VERSIONS, GetReplicas(kind="token", ids=()), ListLegacyTokens()])
+def test_acl_read_does_not_open_secrets(query: Query) -> None:
+    with pytest.raises(PermissionDenied):
+        query.authorize(Rights(parse_rules('acl = "read"')), Replica().machine.reader)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        SetUpAcl(),
+        BootstrapAcl(),
+        StoreReplicas(replicas=Replicas()),
+        DropReplicas(kind="role", ids=()),
+    ],
+)
+def test_no_token_allows_a_duty_of_the_leader(command: Command) -> None:
+    with pytest.raises(PermissionDenied):
+        command.authorize(ALL_RIGHTS, Replica().machine.reader)
