@@ -22,6 +22,7 @@ import pytest
 
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
+from registry.state.acl import grants, legacy, login, policies, replicas, tokens
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.flapping import FlappingChecks
@@ -63,7 +64,9 @@ from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, Se
 from registry.state.times import ChangeTimes
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
+from registry.values.acl import AclLink
 from registry.values.prepared_query import PreparedQuery, ServiceQuery
+from support.random_acl import ACL_IDS, ACL_NAMES, ACL_SECRETS, acl_history
 from support.random_commands import (
     KEYS,
     NODE_IDS,
@@ -150,6 +153,27 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     GetAutopilot: asked(GetAutopilot),
 }
 
+ACL_LINKS = (AclLink(ACL_IDS[0]), AclLink(name=ACL_NAMES[0]))
+#: Access control shares no table with the rest, so it has histories of its own.
+ACL_QUERIES = (
+    *asked(grants.ResolveToken, secret=ACL_SECRETS),
+    *asked(tokens.GetOwnToken, secret=ACL_SECRETS),
+    *asked(tokens.GetToken, accessor=ACL_IDS),
+    *asked(tokens.ListTokens, policy=("", ACL_IDS[0])),
+    *asked(policies.GetPolicy, link=ACL_LINKS),
+    *asked(policies.GetRole, link=ACL_LINKS),
+    *asked(replicas.ListAclVersions, with_tokens=(False, True)),
+    *asked(replicas.GetReplicas, kind=("policy", "role", "token"), ids=(ACL_IDS,)),
+    *asked(login.GetAuthMethod, name=ACL_NAMES),
+    *asked(login.GetBindingRule, id=ACL_IDS),
+    policies.ListPolicies(),
+    policies.ListRoles(),
+    legacy.ListLegacyTokens(),
+    login.ListAuthMethods(),
+    login.ListBindingRules(),
+)
+ACL_HISTORY = acl_history(random.Random(SEED), 400)
+
 #: Transactions do not block. The other queries are about past events, not the current state.
 NEVER_BLOCKING = {TxnRead, ChangedAfter, LastChanges, ChangeTimes, FlappingChecks, LockWaits}
 #: Queries without an index. They do not block.
@@ -190,11 +214,13 @@ class Watched:
         return ""
 
 
-def errors_after(commands: Sequence[Command]) -> Iterator[str]:
+def errors_after(commands: Sequence[Command], only: Sequence[Query] = ()) -> Iterator[str]:
     """Apply the commands. Yields each change that readers of any query would have missed."""
     machine = StateMachine(MemoryStore())
     machine.apply([Entry(10, 1, EntryKind.NOOP)])  # clients never get an index below 1
-    watched = [Watched(query, machine) for queries in TESTED_QUERIES.values() for query in queries]
+    watched = [
+        Watched(query, machine) for query in only or itertools.chain(*TESTED_QUERIES.values())
+    ]
     for index, command in enumerate(commands, 11):
         with ExitStack() as stack:
             sleeping = [
@@ -242,11 +268,16 @@ def test_readers_are_woken_when_their_answer_changes(
         pytest.fail("\n".join(lines), pytrace=False)
 
 
+def test_readers_of_access_control_are_woken() -> None:
+    assert not list(errors_after(ACL_HISTORY, ACL_QUERIES)), f"REGISTRY_WATCHERS_SEED={SEED}"
+
+
 def test_every_query_is_tested() -> None:
-    assert set(QUERIES) == set(TESTED_QUERIES) | NEVER_BLOCKING
+    assert set(QUERIES) == set(TESTED_QUERIES) | set(map(type, ACL_QUERIES)) | NEVER_BLOCKING
 
 
 def test_every_command_is_used() -> None:
     drawn = {type(command) for number in range(HISTORIES) for command in history(number)}
+    drawn |= set(map(type, ACL_HISTORY))
     tags = {str(command.__struct_config__.tag): command for command in COMMANDS}
     assert drawn == {tags[tag] for tag in tags if not tag.startswith(NEVER_DRAWN)}

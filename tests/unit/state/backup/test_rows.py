@@ -9,6 +9,10 @@ import msgspec
 import pytest
 
 from registry.raft.messages import Entry, EntryKind
+from registry.state.acl.login import SetAuthMethod, SetBindingRule
+from registry.state.acl.policies import SetRole
+from registry.state.acl.setup import SetUpAcl
+from registry.state.acl.tokens import LIFETIME_NS_MAX, CreateToken
 from registry.state.backup.dump import Pair
 from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.base import Command, Query, Refused
@@ -37,8 +41,10 @@ from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, 
 from registry.state.sinks import AdvanceSink
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch
+from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, Service
 from registry.values.coordinates import Coordinate
+from registry.values.login import AclAuthMethod, BindingRule
 from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.random_commands import RandomCommands
 from support.state import Replica
@@ -92,6 +98,11 @@ def full() -> Replica:
         GiveOrder(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
+        SetUpAcl(),
+        SetRole(role=AclRole(name="r")),
+        CreateToken(token=Token(), ttl_ns=LIFETIME_NS_MAX),
+        SetAuthMethod(method=AclAuthMethod(name="m", type="jwt")),
+        SetBindingRule(rule=BindingRule(auth_method="m", bind_type="role", bind_name="r")),
     ]
     for command in commands:
         assert not isinstance(replica.apply(command), Refused), command
