@@ -70,6 +70,11 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         two = start("dc2", join, enable_token_replication=True)
         wait_until(lambda: outcome(two, ROOT) == "ok", two.log_tail)
         assert status(two)["ReplicatedIndex"] == 0
+        assert outcome(two, ROOT, "GET /v1/acl/policy/name/global-management") == "ok"
+        for _ in range(3):  # too much for one command
+            create(one, "token", Description="x" * 500_000)
+        with pytest.raises(ApiError, match="too large"):
+            create(one, "token", Description="x" * 600_000)
         client(two).put("/v1/agent/token/replication", json_body={"Token": ROOT})
         three = start("dc3", join, tokens={"replication": ROOT}, token_ttl="0s")
         for agent in (two, three):

@@ -21,7 +21,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from registry.background import Pace, in_background
-from registry.errors import RegistryError, Rejected
+from registry.errors import RegistryError, Rejected, TooLarge
 from registry.state.acl.replicas import (
     AclVersion,
     DropReplicas,
@@ -47,7 +47,7 @@ PAUSE_S_MIN: Final = 0.1
 #: The pause after a failure doubles up to this.
 PAUSE_S_MAX: Final = 10.0
 
-#: Records in one command. Four policies of the largest size make an entry of 512 KiB.
+#: Records in one command. If they are too large for one, each gets its own.
 _BATCH_SIZES: Final[dict[ReplicaKind, int]] = {"policy": 4, "role": 32, "token": 64}
 
 
@@ -112,6 +112,14 @@ class AclReplication:
         return True
 
     async def _store(
+        self, kind: ReplicaKind, ids: tuple[str, ...], hashes: dict[str, bytes]
+    ) -> bool:
+        try:
+            return await self._store_together(kind, ids, hashes)
+        except TooLarge:
+            return all([await self._store_together(kind, (each,), hashes) for each in ids])
+
+    async def _store_together(
         self, kind: ReplicaKind, ids: tuple[str, ...], hashes: dict[str, bytes]
     ) -> bool:
         answer = await self._read_primary(GetReplicas(kind=kind, ids=ids), ReadOptions())

@@ -8,19 +8,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from registry.errors import Overloaded, Rejected, Unavailable
-from registry.server.acl.primary_grants import PrimaryGrants
+from msgspec.structs import replace
+
+from registry.errors import Overloaded, RegistryError, Rejected, Unavailable
+from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.rpc.calls import RelayCall
 from registry.state.acl.grants import Grant, ResolveToken
+from registry.state.acl.policies import GetPolicy, GetRole
 from registry.state.acl.tables import AclCommand, AclQuery
-from registry.state.acl.tokens import CreateToken
+from registry.state.acl.tokens import CreateToken, GetOwnToken, GetToken
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.values.acl import Token
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Gate
@@ -30,6 +35,8 @@ if TYPE_CHECKING:
 _RECHECK_S_MIN: Final = 1.0
 #: Open calls to the primary. This ends the circle between two that name each other as the primary.
 _RELAYED_MAX: Final = 1024
+
+_SINGLE_OBJECTS: Final = (GetToken, GetOwnToken, GetPolicy, GetRole)
 
 
 class SecondaryAcl:
@@ -71,7 +78,19 @@ class SecondaryAcl:
                 return await self._resolve(query.secret, options)
         elif isinstance(query, AclQuery) and query.reads_tokens and not self.grants.is_stored(""):
             return await self.primary.read(query, options, token)
-        return await self._server.reads.read(query, options, token)
+        result = await self._server.reads.read(query, options, token)
+        if result.value is None and isinstance(query, _SINGLE_OBJECTS) and options.mode != "stale":
+            return await self._with_new_object(result, query, token)
+        return result
+
+    async def _with_new_object(self, missing: ReadResult, query: Query, token: str) -> ReadResult:
+        """A client may read the object that it has just created before replication brings it."""
+        with suppress(RegistryError, TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                found = (await self.primary.read(query, ReadOptions(), token)).value
+            if not (isinstance(found, Token) and found.local):
+                return replace(missing, value=found)
+        return missing
 
     async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
         """The answer has no index of this datacenter, so a blocking read returns after the TTL."""

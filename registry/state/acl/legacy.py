@@ -20,6 +20,7 @@ from registry.state.acl.tables import (
     save_token,
     token_with_secret,
 )
+from registry.state.acl.validation import size_refusal
 from registry.state.base import Listing, Refused, Transaction
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_SECRET, Token
@@ -50,7 +51,7 @@ class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=Tru
             rules=self.rules,
             policies=MANAGEMENT_LINKS if self.kind == "management" else (),
         )
-        return save_token(tx, token).secret_id
+        return size_refusal(token) or save_token(tx, token).secret_id
 
 
 class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, kw_only=True):

@@ -34,7 +34,12 @@ from registry.state.acl.tables import (
     with_current_links,
 )
 from registry.state.acl.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
-from registry.state.acl.validation import NAME_CHARACTERS, lookup_error, with_merged_identities
+from registry.state.acl.validation import (
+    NAME_CHARACTERS,
+    lookup_error,
+    size_refusal,
+    with_merged_identities,
+)
 from registry.state.base import Listing, Refused, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import table_topic
@@ -227,7 +232,8 @@ class CompleteLogin(AclDuty, TokenMaker, tag="acl-login", frozen=True, kw_only=T
             return Refused("Permission denied", "forbidden")
         expires_ms = method.max_token_ttl_ns and tx.now_ms + method.max_token_ttl_ns // MILLISECOND
         is_local = method.token_locality != "global"
-        return save_token(tx, replace(token, local=is_local, expires_ms=expires_ms))
+        token = replace(token, local=is_local, expires_ms=expires_ms)
+        return size_refusal(token) or save_token(tx, token)
 
 
 class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ from registry.state.acl.validation import (
     links_error,
     lookup_error,
     naming_error,
+    size_refusal,
     with_merged_identities,
 )
 from registry.state.base import Listing, Refused, Transaction, max_index
@@ -40,7 +41,7 @@ class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
             or _builtin_error(tx, policy)
             or rules_error(policy.rules)
         )
-        return Refused(error) if error else POLICIES.save(tx, policy)
+        return Refused(error) if error else size_refusal(policy) or POLICIES.save(tx, policy)
 
 
 def _builtin_error(reader: Reader, policy: Policy) -> str | None:
@@ -103,7 +104,8 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
         )
         if error:
             return Refused(error)
-        return ROLES.save(tx, _with_current_links(tx, with_merged_identities(role)))
+        role = _with_current_links(tx, with_merged_identities(role))
+        return size_refusal(role) or ROLES.save(tx, role)
 
 
 class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True):

@@ -33,6 +33,7 @@ from registry.state.acl.validation import (
     identities_error,
     links_error,
     lookup_error,
+    size_refusal,
     with_merged_identities,
 )
 from registry.state.base import Listing, Refused, Transaction
@@ -119,7 +120,8 @@ def _save_valid(tx: Transaction, token: Token) -> Token | Refused:
         return Refused(error)
     if token.rules or token.legacy_type:
         return Refused("Rules cannot be specified for this token")
-    return save_token(tx, with_current_links(tx, with_merged_identities(token)))
+    token = with_current_links(tx, with_merged_identities(token))
+    return size_refusal(token) or save_token(tx, token)
 
 
 def _is_local(reader: Reader, accessor: str) -> bool:
@@ -172,7 +174,7 @@ class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
             return Refused("Cannot clone a legacy ACL with this endpoint")
         copy = replace(known, accessor_id="", secret_id="", legacy_type="")
         copy = replace(copy, description=self.description or known.description)
-        return save_token(tx, with_current_links(tx, self.completed(copy)))
+        return _save_valid(tx, with_current_links(tx, self.completed(copy)))
 
 
 class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True):

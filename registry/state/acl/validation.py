@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from typing import Any, Final, TypeVar
 
+import msgspec
 from msgspec.structs import astuple, replace
 
 from registry.state.acl.tables import NamedTable
+from registry.state.base import Refused
 from registry.storage.store import Reader
 from registry.values.acl import AclLink, AclRole, Policy, ServiceIdentity, Token
 from registry.values.quote import quote
@@ -19,6 +21,14 @@ NAME_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
 #: Links or identities of one kind in a token or role. This bounds the time of a command.
 _ITEMS_MAX: Final = 1000
+#: A record must fit into one command of another datacenter, or it would stop the replication.
+_RECORD_BYTES_MAX: Final = 512 * 1024
+
+
+def size_refusal(record: Token | Policy | AclRole) -> Refused | None:
+    if len(msgspec.msgpack.encode(record)) <= _RECORD_BYTES_MAX:
+        return None
+    return Refused(f"the object is too large: the limit is {_RECORD_BYTES_MAX} bytes", "too-large")
 
 
 def lookup_error(noun: str, record_id: str) -> str | None:

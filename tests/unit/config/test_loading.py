@@ -1013,13 +1013,10 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
 
 
 def test_unsupported_keys_are_reported_with_other_errors() -> None:
-    text = (
-        "acl { enabled = true } verify_outgoing = true protocol = 9 plugins { settings { x {} } }"
-    )
+    text = "verify_outgoing = true protocol = 9 plugins { settings { x {} } }"
     with pytest.raises(ConfigError) as caught:
         load("-dev", "-hcl", text, plugins=Plugins())
     assert {problem.field for problem in caught.value.problems} == {
-        "acl.enabled",
         "verify_outgoing",
         "protocol",
         "plugins.settings",

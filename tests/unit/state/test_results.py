@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from registry.errors import Corrupt
+from registry.state.acl.replicas import ReplicaKind
 from registry.state.backup.restore import SwitchState
 from registry.state.base import Command, Query, ReadOptions, Refused
 from registry.state.catalog.commands import Register
@@ -30,6 +31,7 @@ from registry.state.txn import (
     TxnRead,
 )
 from registry.testing.consensus import InstantBackend
+from registry.values.acl import AclLink
 from registry.values.catalog import Check, Node, Service
 from registry.values.prepared_query import PreparedQuery, ServiceQuery
 
@@ -110,7 +112,9 @@ async def test_every_query_returns_its_annotated_type(
     backend: InstantBackend, query: type[Query]
 ) -> None:
     """Runs every query with simple arguments."""
-    simple: dict[type, Any] = {
+    simple: dict[Any, Any] = {
+        AclLink: AclLink(name="web"),
+        ReplicaKind: "token",
         str: "web",
         bytes: b"a",
         int: 0,

@@ -11,6 +11,7 @@ import pytest
 from registry.raft.messages import Entry, EntryKind
 from registry.state.acl.login import SetAuthMethod, SetBindingRule
 from registry.state.acl.policies import SetRole
+from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
 from registry.state.acl.tokens import LIFETIME_NS_MAX, CreateToken
 from registry.state.backup.dump import Pair
@@ -99,6 +100,7 @@ def full() -> Replica:
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
         SetUpAcl(),
+        StoreReplicas(replicas=Replicas(tokens=(Token(accessor_id="a", auth_method="m"),))),
         SetRole(role=AclRole(name="r")),
         CreateToken(token=Token(), ttl_ns=LIFETIME_NS_MAX),
         SetAuthMethod(method=AclAuthMethod(name="m", type="jwt")),
