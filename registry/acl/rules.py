@@ -76,10 +76,10 @@ def read_document(text: str) -> dict[str, Any]:
         raise _unreadable(str(error)) from None
 
 
-def rules_error(text: str) -> str | None:
+def rules_error(text: str, policy: str = "") -> str | None:
     """The reason why the text cannot be the rules of a policy, or None."""
     try:
-        parse_rules(text)
+        parse_rules(text, policy, legacy=False)  # as in the first use, which then finds it cached
     except InvalidRules as error:
         return str(error)
     return None

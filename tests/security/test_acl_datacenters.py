@@ -12,6 +12,7 @@ import pytest
 
 from registry.background import in_background
 from registry.client import ApiError, Client, Settings
+from registry.config.settling import HostFacts, settle
 from registry.http.shapes.snapshot_file import write_archive
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address
@@ -165,3 +166,24 @@ def test_a_restore_replaces_the_tokens_and_keeps_the_master_token(world: World) 
     assert outcomes == ["ok", "ACL not found", "Permission denied"]
     client(one).put("/v1/snapshot", body=backup)
     assert outcome(one, token["SecretID"]) == "ok"
+
+
+@pytest.mark.parametrize(
+    ("former", "acl"),
+    [
+        ({"acl_default_policy": "deny"}, {"default_policy": "deny"}),
+        ({"acl_master_token": "x"}, {"tokens": {"master": "x"}}),
+        ({"acl_enable_key_list_policy": True}, {"enable_key_list_policy": True}),
+        ({"enable_acl_replication": True}, {"enable_token_replication": True}),
+        (
+            {"acl_replication_token": "x"},
+            {"enable_token_replication": True, "tokens": {"replication": "x"}},
+        ),
+    ],
+)
+def test_former_key_names_mean_the_same(former: dict[str, Any], acl: dict[str, Any]) -> None:
+    def settled(**values: Any) -> object:
+        return settle({"bind_addr": "127.0.0.1", **values}, host=HostFacts("box"), dev=True)[0]
+
+    current = settled(primary_datacenter="dc2", acl={"enabled": True, **acl})
+    assert settled(acl_datacenter="dc2", **former) == current

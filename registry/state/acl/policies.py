@@ -39,7 +39,7 @@ class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
         error = (
             naming_error(tx, POLICIES, policy, is_new=not self.policy.id)
             or _builtin_error(tx, policy)
-            or rules_error(policy.rules)
+            or rules_error(policy.rules, policy.name)
         )
         return Refused(error) if error else size_refusal(policy) or POLICIES.save(tx, policy)
 

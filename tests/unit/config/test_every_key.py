@@ -94,6 +94,16 @@ SAMPLES: dict[str, Any] = {
 
 #: Keys that are read later (for logs, responses or the exit), by the test that shows their effect.
 SHOWN_BY = {
+    "security/test_acl_datacenters.py::test_global_writes_go_to_the_primary_and_come_back": (
+        "acl.enabled acl.default_policy acl.tokens.master acl.tokens.replication primary_datacenter"
+    ),
+    "security/test_acl_datacenters.py::test_secondaries_work_while_the_primary_is_down": (
+        "acl.enable_token_replication"
+    ),
+    "security/test_acl_datacenters.py::test_former_key_names_mean_the_same": (
+        "acl_datacenter acl_default_policy acl_master_token acl_replication_token "
+        "enable_acl_replication acl_enable_key_list_policy"
+    ),
     "security/test_gate.py::test_the_list_policy_covers_searches_and_streams": (
         "acl.enable_key_list_policy"
     ),
