@@ -14,6 +14,7 @@ from registry.state.acl.policies import SetRole
 from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
 from registry.state.acl.tokens import LIFETIME_NS_MAX, CreateToken
+from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
 from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.base import Command, Query, Refused
@@ -99,6 +100,7 @@ def full() -> Replica:
         GiveOrder(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
+        CreateAuthority(authority=AgentAuthority(certificate="c", key="k")),
         SetUpAcl(),
         StoreReplicas(replicas=Replicas(tokens=(Token(accessor_id="a", auth_method="m"),))),
         SetRole(role=AclRole(name="r")),
