@@ -36,10 +36,14 @@ def flat(name: str) -> tuple[str, str]:
 
 class Tokens(Struct, frozen=True):
     master: Annotated[str, old("acl_master_token"), flat("ACLMasterToken")] = ""
-    replication: Annotated[str, old("acl_replication_token"), flat("ACLReplicationToken")] = ""
-    agent_master: Annotated[str, old("acl_agent_master_token"), flat("ACLAgentMasterToken")] = ""
-    default: Annotated[str, old("acl_token"), flat("ACLToken")] = ""
-    agent: Annotated[str, old("acl_agent_token"), flat("ACLAgentToken")] = ""
+    replication: Annotated[
+        str, RELOADS, old("acl_replication_token"), flat("ACLReplicationToken")
+    ] = ""
+    agent_master: Annotated[
+        str, RELOADS, old("acl_agent_master_token"), flat("ACLAgentMasterToken")
+    ] = ""
+    default: Annotated[str, RELOADS, old("acl_token"), flat("ACLToken")] = ""
+    agent: Annotated[str, RELOADS, old("acl_agent_token"), flat("ACLAgentToken")] = ""
 
 
 class Acl(Struct, frozen=True):
@@ -55,7 +59,7 @@ class Acl(Struct, frozen=True):
     enable_key_list_policy: Annotated[
         bool, old("acl_enable_key_list_policy"), flat("ACLEnableKeyListPolicy")
     ] = False
-    tokens: Annotated[Tokens, RELOADS, SECRET] = Tokens()
+    tokens: Annotated[Tokens, SECRET] = Tokens()
     disabled_ttl_ns: Annotated[int, CONSTANT, flat("ACLDisabledTTL")] = 120 * SECOND
     enable_token_persistence: Annotated[bool, flat("ACLEnableTokenPersistence")] = False
 
