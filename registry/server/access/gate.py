@@ -210,6 +210,8 @@ class Gate:
         if not isinstance(query, KvList | KvKeys):
             return False
         rights, prefix = self.clearance(token).rights, query.prefix.decode("utf-8", "ignore")
+        if rights.observes:
+            return False
         below = (
             rule for rule in rights.rules if rule.resource == "key" and rule.name.startswith(prefix)
         )

@@ -43,6 +43,14 @@ async def test_observe_mode_allows_logs_and_counts(caplog: pytest.LogCaptureFixt
     assert "NOT enforced" in start_banner(agent.node.config, "id")
 
 
+async def test_an_observed_watch_sees_that_its_last_key_is_gone() -> None:
+    async with agent_with_acl(OBSERVE) as agent:
+        await agent.http.put("/v1/kv/a/b")
+        index = (await agent.http.get("/v1/kv/a/?recurse")).headers["X-Consul-Index"]
+        await agent.http.delete("/v1/kv/a/b")
+        assert (await agent.http.get(f"/v1/kv/a/?recurse&index={index}")).status_code == 404
+
+
 SCRIPT = {"Name": "run", "Args": ["true"], "Interval": "1h"}
 CLOSED: list[tuple[str, Any]] = [
     ("GET /v1/acl/tokens", None),
