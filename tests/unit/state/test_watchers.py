@@ -22,7 +22,7 @@ import pytest
 
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
-from registry.state.acl import grants, legacy, login, policies, replicas, tokens
+from registry.state.acl import explaining, grants, legacy, login, policies, replicas, tokens
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.flapping import FlappingChecks
@@ -159,6 +159,8 @@ ACL_QUERIES = (
     *asked(grants.ResolveToken, secret=ACL_SECRETS),
     *asked(tokens.GetOwnToken, secret=ACL_SECRETS),
     *asked(tokens.GetToken, accessor=ACL_IDS),
+    *asked(explaining.GetGrant, accessor=ACL_IDS),
+    explaining.GetCallerRights(),
     *asked(tokens.ListTokens, policy=("", ACL_IDS[0])),
     *asked(policies.GetPolicy, link=ACL_LINKS),
     *asked(policies.GetRole, link=ACL_LINKS),
