@@ -753,7 +753,8 @@ def registry_kv_validators() -> Iterable[KvValidator]:
     Called once at start, on servers. `validate` runs on the server that receives the write, before
     it is proposed: on the plugin's own event loop if it is async, otherwise in a worker thread. To
     see every write, the plugin must be on every server. If the hook raises, this plugin's
-    validators are not available. Since 0.2.
+    validators are not available. With access control, `validate` runs on the leader instead, and
+    only for writes that the token allows. Since 0.2.
     """
     raise NotImplementedError
 

@@ -10,19 +10,24 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import yaml
 
+from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.process import AgentProcess
 from support.recordings import (
     IN_A_CLUSTER,
     ON_A_CLIENT,
+    SETTINGS,
     Recording,
     case_count,
     recordings_for,
@@ -186,3 +191,27 @@ def test_http_with_access_control(number: int) -> None:
 def test_command_line_with_access_control(number: int) -> None:
     arguments, count = access_control_cases("cli-acl")
     assert_passed(replay_command_lines(*arguments), count)
+
+
+@pytest.mark.skipif(ROUNDS == 1, reason="takes long: a part of make conformance-campaign")
+def test_enforcement_in_a_cluster(tmp_path: Path) -> None:
+    """A follower and a client agent pass tokens on, and return denials like a single server."""
+    areas = ("enforce-kv", "enforce-catalog", "enforce-query", "enforce-operator")
+    recordings = [
+        replace(one, cases=tuple(case for case in one.cases if "server" not in case))
+        for one in recordings_for(KIT / "cases-acl", IN_A_CLUSTER, ON_A_CLIENT)
+        if one.area in areas
+    ]
+    folder = tmp_path / "cases"
+    count = write(recordings, folder)
+    settings = Path(shutil.copy(KIT / "cases-acl" / SETTINGS, folder))
+    config = yaml.safe_load(settings.read_text())["agent"]
+    cluster = AgentCluster(tmp_path, servers=3, clients=1, config=config)
+    for agent in cluster.agents:
+        master = config["acl"]["tokens"]["master"]
+        agent.client = Client(Settings(address=agent.http_address, token=master))
+    with cluster:
+        for agent in (cluster.followers()[0], cluster.clients[0]):
+            assert_passed(
+                replay("replay.py", "--url", url_of(agent), "--cases", str(folder)), count
+            )
