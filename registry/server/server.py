@@ -63,10 +63,10 @@ from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import Rechecked
+from registry.state.acl.tables import acl_index
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet
-from registry.state.level import has_level
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -332,8 +332,8 @@ class Server:
             await propose_in_groups(command, self.machine, self.propose)
         stamped = command.stamped(time.time_ns() // 1_000_000)
         entry = stamped
-        # Below this level some server is too old for tokens, so all callers have the same rights.
-        if checked and has_level(self.machine.reader, Rechecked.level):
+        # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
+        if checked and acl_index(self.machine.reader):
             entry = Rechecked.around(stamped, checked)
         result = await self.driver.propose(encode_command(entry))
         if isinstance(command, SESSION_COMMANDS):

@@ -260,7 +260,7 @@ def _readable(
 ) -> tuple[bytes, ...] | None:
     """The changed items that the token may read; None if the client must read the part again."""
     resource = _RESOURCES.get(part.kind, part.kind)
-    if not names or rights.allows_all(resource, "read"):
+    if not names or rights.reads_all(resource):
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
@@ -274,7 +274,7 @@ def _readable(
 
 def _may_read(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
     """None for a deleted node or service: rules go by its spelling, which is no longer known."""
-    if resource == "key" or rights.allows_all(resource, "read"):
+    if resource == "key" or rights.reads_all(resource):
         return rights.allows(resource, name, "read")
     if resource == "service":
         service = next(instances_of(reader, name.decode()), None)

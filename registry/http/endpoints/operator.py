@@ -69,7 +69,9 @@ async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     facts = await request.agent.backend.ask(FactsCall())
     # The server also shows the configuration to the tokens for snapshots, and omits it for others.
     (await request.agent.rights()).validate("operator", "", "read")
-    return {"Servers": facts.configuration, "Index": facts.configuration_index}
+    # Consul shows 0 for the configuration with which a cluster starts; here that is entry 1.
+    index = facts.configuration_index
+    return {"Servers": facts.configuration, "Index": index if index > 1 else 0}
 
 
 @routes.delete("/v1/operator/raft/peer", DATACENTER, _ID, _ADDRESS, *_NO_PEER.values())

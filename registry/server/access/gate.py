@@ -215,7 +215,8 @@ class Gate:
         below = (
             rule for rule in rights.rules if rule.resource == "key" and rule.name.startswith(prefix)
         )
-        is_covered = has_right(rights, "key", prefix + "\0", "read")  # a key without its own rule
+        # NUL makes a key that has no rule of its own.
+        is_covered = rights.observes or has_right(rights, "key", prefix + "\0", "read")
         return not is_covered and all(rule.access == "deny" for rule in below)
 
 
