@@ -8,6 +8,8 @@ for example for each request, are in `SHOWN_BY` with the test that shows their e
 from __future__ import annotations
 
 from dataclasses import replace
+from fnmatch import fnmatchcase
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +26,7 @@ from registry.agent.server_or_client import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
 from registry.config.flags import AgentFlags
-from registry.config.key_table import KEYS, Key
+from registry.config.key_table import KEYS, OLD_NAMES, Key
 from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
 from registry.config.settling import HostFacts
@@ -313,6 +315,30 @@ def test_a_key_has_an_effect_or_a_message(key: Key) -> None:
     topmost = f'"{key.path.partition(".")[0]}"'
     if not any(key.path in line or topmost in line for line in loaded.warnings):
         assert parts(loaded) != parts(load({})), f"{key.path} changes nothing, without a warning"
+
+
+#: Keys that an operator sets to protect something.
+SECURITY_KEYS = (
+    *("acl*", "audit.*", "auto_*", "encrypt*", "limits.*", "secrets.*", "tls*", "verify_*"),
+    *("*_file", "ca_path", "server_name", "disable_remote_exec"),
+    *("http_config.allow_write_http_from", "http_config.block_endpoints"),
+)
+
+
+@pytest.mark.parametrize("pattern", SECURITY_KEYS)
+def test_a_security_key_has_a_tested_effect_or_is_refused(pattern: str) -> None:
+    """A warning, or a changed setting, is not enough for these keys."""
+    keys = [key.path for key in keys_to_test() if fnmatchcase(key.path, pattern)]
+    assert keys
+    assert {OLD_NAMES.get(key, key) for key in keys} - SHOWN - REFUSED_KEYS.keys() == set()
+
+
+@pytest.mark.parametrize(("old", "new"), OLD_NAMES.items())
+def test_a_former_name_sets_the_new_key(old: str, new: str) -> None:
+    value = SAMPLES.get(new, BY_KIND.get(KEYS[new].kind, True))
+    read = attrgetter(KEYS[new].attribute)
+    expected = read(load(setting(KEYS[new], value)).config)
+    assert read(load({old: value}).config) == expected != read(load({}).config)
 
 
 @pytest.mark.parametrize("name", SHOWN_BY)

@@ -144,6 +144,13 @@ async def test_gossip_keys_never_cross_in_plain_text() -> None:
                 with pytest.raises(Rejected, match="gossip keys are"):
                     await call.send(connection)
         assert "in plain text" in (await server.http.get("/v1/operator/keyring")).text
+        # Any host can ask by gossip, and the answer would not be encrypted.
+        async with agent_in_process(
+            config=ENCRYPT | {"encrypt_verify_incoming": False, "node_name": "b"}
+        ) as other:
+            await other.http.put(f"/v1/agent/join/127.0.0.1:{server.node.config.ports.serf_lan}")
+            answer = (await other.http.get("/v1/operator/keyring")).text
+            assert "in plain text" in answer, answer
 
 
 async def test_a_server_limits_the_rate_of_its_own_clients() -> None:
