@@ -17,11 +17,11 @@ _INCOMING = ("verify_incoming", "verify_incoming_rpc")
 _VERIFYING = (*_INCOMING, "verify_incoming_https", "verify_server_hostname", "verify_outgoing")
 
 
-def has_gossip_key(config: AgentConfig) -> bool:
+def has_gossip_key(config: AgentConfig, file: str = "local.keyring") -> bool:
     """Return whether gossip has a key: from `encrypt`, or in the keyring of an earlier run."""
     if config.encrypt or config.dev_mode or config.disable_keyring_file:
         return bool(config.encrypt)
-    return os.path.exists(Path(config.data_dir, "serf", "local.keyring"))
+    return os.path.exists(Path(config.data_dir, "serf", file))
 
 
 def requires_certificates(config: AgentConfig) -> bool:
@@ -44,6 +44,8 @@ def requires_gossip_key(config: AgentConfig) -> bool:
 def encrypts_gossip(config: AgentConfig) -> bool:
     """Return whether gossip is neither sent nor accepted in plain text."""
     verifies = config.encrypt_verify_incoming and config.encrypt_verify_outgoing
+    if config.server and config.ports.serf_wan > 0 and not has_gossip_key(config, "remote.keyring"):
+        return False
     return verifies and has_gossip_key(config)
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from registry.agent.process.banner import start_banner
 from registry.config.flags import AgentFlags
@@ -80,4 +81,7 @@ def test_the_start_names_each_gap(
 async def test_the_banner_follows_the_keyring_file(is_kept: bool, tmp_path: Path) -> None:
     async with member(tmp_path, ENCRYPT | {"disable_keyring_file": not is_kept}, None):
         pass
-    assert ("Gossip: true" in start_banner(load({}, tmp_path).config, "id")) == is_kept
+    config = load(CLIENT, tmp_path).config
+    assert ("Gossip: true" in start_banner(config, "id")) == is_kept
+    # As a server, it would have no key for the WAN pool.
+    assert "Gossip: false" in start_banner(replace(config, server=True), "id")
