@@ -66,11 +66,11 @@ from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import acl_index
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
-from registry.state.kv import KvSet
+from registry.state.kv import KvSet, SecretValue
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
-from registry.state.txn import carries_secret
+from registry.state.txn import Txn, carries_secret
 from registry.tasks import task_group
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
@@ -295,10 +295,8 @@ class Server:
             return propose_checked(self, self.gate, command, token)
         if self._other_gates.enforcing and self.driver.is_leader:
             self._other_gates.validate_open()
-        # The first test keeps the most frequent write from making a further call.
-        if (type(command) is not KvSet or type(command.value) is not bytes) and carries_secret(
-            command
-        ):
+        value = getattr(command, "value", None)  # most commands need no further call
+        if type(value) is SecretValue or (type(command) is Txn and carries_secret(command)):
             raise SecretUnavailable("secret values need access control: set acl.enabled")
         return self.propose(command)
 

@@ -20,7 +20,7 @@ from registry.errors import RegistryError, SecretUnavailable
 from registry.hooks import KeyService
 from registry.values.quote import quote
 
-#: Values per data key. Random nonces allow 2^32 (NIST SP 800-38D, section 8.3).
+#: Values per data key. Random nonces allow 2^32 (NIST SP 800-38D).
 USES_MAX: Final = 1 << 20
 #: Unwrapped data keys that stay in memory. Each start or reload of a leader adds one.
 DATA_KEYS_MAX: Final = 1024
