@@ -349,7 +349,8 @@ def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
 
 
 def _without_token(parameter: str) -> str:
-    return "token=<hidden>" if unquote(parameter.partition("=")[0]) == "token" else parameter
+    name = unquote(parameter.partition("=")[0])  # `text` is a searched value
+    return f"{name}=<hidden>" if name in ("token", "text") else parameter
 
 
 def _quoted(text: str) -> str:

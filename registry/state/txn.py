@@ -16,9 +16,9 @@ import msgspec
 from registry.acl.rights import Rights
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
+from registry.state.access import has_right
 from registry.state.access.catalog import (
     may_read_node,
-    may_read_service,
     validate_check_write,
     validate_node_write,
     validate_service_write,
@@ -183,17 +183,20 @@ def _validate_catalog_write(
 def _visible_results(self: Txn | TxnRead, rights: Rights, value: TxnOutcome | Refused) -> Any:
     if isinstance(value, Refused):
         return value
-    return TxnOutcome(tuple(row for row in value.results if _may_read(rights, row)), value.errors)
+    writes = any(is_write(op) and not isinstance(op, KvOperation) for op in self.operations)
+    rows = (row for row in value.results if _may_read(rights, row, writes_catalog=writes))
+    return TxnOutcome(tuple(rows), value.errors)
 
 
-def _may_read(rights: Rights, row: Result) -> bool:
+def _may_read(rights: Rights, row: Result, *, writes_catalog: bool) -> bool:
     if isinstance(row, KvResult):
         return rights.allows("key", row.key, "read")
-    if isinstance(row, Service):
-        return may_read_service(rights, row)
-    if isinstance(row, Check) and row.service_name:
-        return rights.allows("service", row.service_name, "read")
-    return may_read_node(rights, row)
+    if isinstance(row, Node):
+        return may_read_node(rights, row)
+    service = row.name if isinstance(row, Service) else row.service_name
+    if service and writes_catalog and has_right(rights, "service", service, "write"):
+        return True  # the result of a write needs no right on the node
+    return (not service or rights.allows("service", service, "read")) and may_read_node(rights, row)
 
 
 class Txn(Command, tag="txn", frozen=True, kw_only=True):

@@ -237,6 +237,8 @@ class LiveLog(logging.Handler):
     def __init__(self, level: int) -> None:
         super().__init__(level)
         self.dropped = 0
+        #: Whether lines have only their fixed text, without names and tracebacks.
+        self.hides_arguments = False
         self._loop = asyncio.get_running_loop()
         self._lines: deque[str] = deque()
         self._arrived = asyncio.Event()
@@ -246,7 +248,7 @@ class LiveLog(logging.Handler):
         if len(self._lines) >= TAP_LINES_MAX:
             self._lines.popleft()
             self.dropped += 1
-        self._lines.append(self.format(record))
+        self._lines.append(self.format(_bare(record) if self.hides_arguments else record))
         with contextlib.suppress(RuntimeError):  # the loop is closed, so the view is, too
             self._loop.call_soon_threadsafe(self._arrived.set)
 
@@ -260,6 +262,11 @@ class LiveLog(logging.Handler):
             if self.dropped:
                 lost, self.dropped = self.dropped, 0
                 yield f"Monitor dropped {lost} logs during monitor request\n"
+
+
+def _bare(record: logging.LogRecord) -> logging.LogRecord:
+    text = re.sub(r"%[-\d.]*[a-z]", "<hidden>", str(record.msg))
+    return logging.makeLogRecord({**vars(record), "msg": text, "args": (), "exc_info": None})
 
 
 def configure(config: AgentConfig, tap: LogTap) -> None:

@@ -382,17 +382,30 @@ def _wants_prometheus(request: ApiRequest) -> bool:
 
 @routes.get("/v1/agent/monitor", _LOG_LEVEL, _LOG_JSON, PLAIN_TEXT, AGENT_READ)
 async def monitor(request: ApiRequest) -> ApiResponse:
-    """Stream the log until the client disconnects."""
+    """Stream the log until the client disconnects.
+
+    Unless the token may read all names, the variable parts of each line are hidden.
+    """
     try:
         level = level_of(_LOG_LEVEL.of(request) or "INFO")
     except ValueError as problem:
         raise HttpError(400, f"Bad request: {problem}") from problem
-    lines = _lines(request.agent.log_tap, level, as_json=_LOG_JSON.of(request))
+    is_bare = not await _reads_all_names(request)
+    lines = _lines(request.agent.log_tap, level, as_json=_LOG_JSON.of(request), is_bare=is_bare)
     return ApiResponse(200, content_type=TEXT_TYPE, stream=lines)
 
 
-async def _lines(tap: LogTap, level: int, *, as_json: bool) -> AsyncIterator[bytes]:
+async def _reads_all_names(request: ApiRequest) -> bool:
+    if request.token and request.token == request.agent.tokens.agent_master:
+        return True  # this token is for repairs while no server answers
+    rights = await request.agent.rights()
+    named = ("key", "service", "node", "session", "event", "query", "acl")
+    return all(rights.allows_all(resource, "read") for resource in named)
+
+
+async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> AsyncIterator[bytes]:
     with tap.watch(level, as_json=as_json) as watcher:
+        watcher.hides_arguments = is_bare
         async for line in watcher.lines():
             yield line.encode("utf-8", "backslashreplace")
 

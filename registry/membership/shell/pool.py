@@ -195,7 +195,7 @@ class GossipPool:
             # Operators search the log for these words: EventMemberJoin, EventMemberFailed …
             self._log.info("serf: EventMember%s: %s %s", kind.title(), member.name, member.address)
         elif isinstance(event, UserEvent):
-            count("serf.events", event=event.name)
+            count("serf.events")  # without the name, which needs the right to read the event
         else:
             count("serf.queries", query=event.name)
         self._listeners.put(event)

@@ -79,6 +79,9 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
 def run_for_service(query: Query, name: str, rights: Rights, reader: Reader) -> tuple[int, Any]:
     """`Query.run_as` for a read of one service. The index does not show if a hidden one exists."""
     index, value = Query.run_as(query, rights, reader)
-    if value or rights.allows("service", name, "read"):
+    if value:
+        return index, value
+    stored = next(instances_of(reader, name), None)  # its name may differ in case
+    if rights.allows("service", stored.name if stored else name, "read"):
         return index, value
     return max_index(reader, "nodes", "services", "checks"), value

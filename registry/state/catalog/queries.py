@@ -99,16 +99,25 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
         }
 
     def run(self, reader: Reader) -> tuple[int, dict[str, list[str]]]:
+        return self._listed(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
+        index, value = self._listed(rights, reader)
+        return index, self.visible(rights, value)
+
+    def _listed(self, rights: Rights, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         index = max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
         tags: dict[str, set[str]] = {}
-        for service in self._services(reader):
+        for service in self._services(rights, reader):
             tags.setdefault(service.name, set()).update(service.tags or ())
         return index, {name: sorted(tags[name]) for name in sorted(tags)}
 
-    def _services(self, reader: Reader) -> Iterable[Service]:
+    def _services(self, rights: Rights, reader: Reader) -> Iterable[Service]:
         if not self.node_meta:
             return INSTANCES.scan(reader)
-        return (each.service for each in _instances_on_nodes(reader, self.node_meta))
+        # A match would tell the metadata of a hidden node.
+        found = _instances_on_nodes(reader, self.node_meta)
+        return (each.service for each in found if may_read_node(rights, each.node))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (table_topic("services"), *((table_topic("nodes"),) if self.node_meta else ()))

@@ -430,7 +430,7 @@ class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
 
     gateway: str
 
-    authorize = any_token
+    authorize = needs("service", "read", "gateway")
     visible = rows_where(may_read_instance)
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
