@@ -22,7 +22,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/t
 	campaign crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
-	random-campaign ui-campaign screenshots
+	leak-campaign random-campaign ui-campaign screenshots
 
 # Without compiled modules each command and each agent takes three times as long to start.
 unexport PYTHONDONTWRITEBYTECODE
@@ -133,6 +133,10 @@ lock-campaign: $(VENV)/.test  ## a lock, 20 processes and servers that are kille
 
 fuzz-campaign: $(VENV)/.test  ## 20,000 requests made out of the API's document, most of them nonsense
 	REGISTRY_FUZZ_REQUESTS=20000 $(BIN)/python -m pytest tests/cluster/test_fuzz.py -s
+
+leak-campaign: $(VENV)/.test  ## 20,000 requests with random weak tokens must not leak or change anything
+	REGISTRY_LEAK_REQUESTS=20000 $(BIN)/python -m pytest tests/security/test_leaks.py -s \
+		--timeout=1800 --log-level=critical
 
 network-campaign: $(VENV)/.test  ## a cluster whose network is cut, slow and lossy, for minutes
 	REGISTRY_NETWORK_LONG=1 $(BIN)/python -m pytest tests/cluster/test_network.py -s

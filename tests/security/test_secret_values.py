@@ -284,7 +284,7 @@ def test_registry_key_services_and_a_plain_write_at_the_same_time(tmp_path: Path
 
 
 def test_neither_default_allow_nor_observing_shows_it(tmp_path: Path) -> None:
-    acl = {**ACL, "default_policy": "allow"}
+    acl = {**ACL, "default_policy": "allow", "mode": "observe"}
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
     with guarded_agent(tmp_path, "a", *SERVER, acl=acl, secrets=secrets) as agent:
         agent.do("PUT /v1/kv/a?secret", TEXT, "")

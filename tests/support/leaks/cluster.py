@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 from importlib import import_module
+from importlib.util import find_spec, module_from_spec
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -45,19 +46,35 @@ class HttpReply(NamedTuple):
 class GuardedAgent(NamedTuple):
     name: str
     address: str
+    idle: list[HTTPConnection]
+
+    @contextmanager
+    def _connection(self, *, keep: bool) -> Iterator[HTTPConnection]:
+        found = self.idle.pop() if keep and self.idle else HTTPConnection(self.address, timeout=30)
+        with ExitStack() as stack:
+            yield stack.enter_context(closing(found))
+            if keep:
+                stack.pop_all()
+                self.idle.append(found)
 
     def send(self, line: str, body: Any = None, token: str = MASTER) -> HttpReply:
         """Send "METHOD URL". Of an endless answer, only the beginning is read."""
         method, url = line.split(" ", 1)
         data = body if isinstance(body, str | None) else json.dumps(body)
-        with closing(HTTPConnection(self.address, timeout=30)) as connection:
-            connection.request(method, url, data, {"X-Consul-Token": token} if token else {})
+        is_endless = url.startswith(("/v1/stream", "/v1/agent/monitor"))
+        with self._connection(keep=not is_endless) as connection:
+            connection.request(
+                method,
+                url,
+                (data or "").encode() or None,
+                {"X-Consul-Token": token} if token else {},
+            )
             with connection.getresponse() as response:
                 read = b""
                 if response.status == 200 and url.startswith("/v1/stream"):
                     while (more := response.readline()) not in (b"", b"event: ready\n"):
                         read += b"" if more.startswith(b"id:") else more
-                elif response.status != 200 or not url.startswith("/v1/agent/monitor"):
+                elif response.status != 200 or not is_endless:
                     read = response.read()
                 headers = {name.lower(): value for name, value in response.getheaders()}
                 return HttpReply(response.status, headers, read.decode("latin-1"))
@@ -84,19 +101,27 @@ def guarded_agent(
     timing = {"raft_multiplier": 1, "leave_drain_time": "1ms"}
     config = {"node_name": name, "acl": ACL, "performance": timing, **keys}
     with agent_thread(plugins, config=config, arguments=arguments, data_dir=root / name) as thread:
-        agent = GuardedAgent(name, thread.http_address)
+        agent = GuardedAgent(name, thread.http_address, [])
         wait_until(
             lambda: "serfHealth" in agent.send(f"GET /v1/health/node/{name}").text,
             lambda: f"{name} in the catalog",
         )
-        yield agent
+        try:
+            yield agent
+        finally:
+            for connection in agent.idle:
+                connection.close()
 
 
 def _plugins_with_routes() -> dict[str, object]:
     found: dict[str, object] = {}
     for name in ("history", "appconfig", "prometheus-sd"):
         sys.path.append(str(Path(__file__).parents[3] / "plugins" / f"registry-{name}"))
-        found[name] = import_module(f"registry_{name.replace('-', '_')}")
+        spec = find_spec(import_module(f"registry_{name.replace('-', '_')}").__name__)
+        assert spec is not None
+        assert spec.loader is not None
+        found[name] = module = module_from_spec(spec)  # a copy, because it holds an agent's state
+        spec.loader.exec_module(module)
         sys.path.pop()
     return found
 
@@ -107,14 +132,16 @@ def guarded_cluster(
 ) -> Iterator[list[GuardedAgent]]:
     """Run a leader, a follower and a client agent. Values under `vault/` are secret."""
     secrets = {"key_file": write_keys(root / "keys", new_key()), "prefixes": ["vault/"]}
-    plugins = {**_plugins_with_routes(), **(plugins or {})}
     with ExitStack() as stack:
 
         def start(name: str, *arguments: str, **keys: Any) -> GuardedAgent:
-            keys |= {"encrypt": GOSSIP_KEY, "ui": True, "log_level": "debug", "plugins": plugins}
+            keys |= {"encrypt": GOSSIP_KEY, "ui": True, "log_level": "debug"}
+            keys["acl"] = {**ACL, "record_usage": True}
+            keys["plugins"] = {**_plugins_with_routes(), **(plugins or {})}
             return stack.enter_context(guarded_agent(root, name, *arguments, **keys))
 
         leader = start("agent-leader", "-server", "-bootstrap", secrets=secrets)
         join = f"-retry-join=127.0.0.1:{leader.do('GET /v1/agent/self')['Member']['Port']}"
-        follower = start("agent-follower", "-server", join, secrets=secrets)
+        audit = {"enabled": True, "sink": {"file": {"path": str(root / "audit.json")}}}
+        follower = start("agent-follower", "-server", join, secrets=secrets, audit=audit)
         yield [leader, follower, start("agent-client", join)]

@@ -1,0 +1,97 @@
+"""Each operation of the OpenAPI document with no token, weak tokens and a sufficient token.
+
+The sufficient token has only the rights of the row. A weak token has all rights except one of them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import cache
+from pathlib import Path
+from random import Random
+
+from registry.testing.process import wait_until
+from support.leaks.canaries import Site, fill, new_site, plant
+from support.leaks.cluster import GuardedAgent, guarded_cluster
+from support.leaks.operations import ROWS, AccessRow
+from support.leaks.oracle import NAMED, UNNAMED, OracleRule, parse_needs
+
+#: Operations about the request's own token, which `walk_own_token` sends.
+LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/acl/logout"
+
+
+def test_each_operation_needs_the_rights_of_its_row(tmp_path: Path) -> None:
+    with guarded_cluster(tmp_path) as (_, follower, _):
+        problems = [f"no row for {each}" for each in operations_without_row(follower)]
+        random, token_with = Random(1), cache(follower.token_with)
+        site = planted(follower, random)
+        walk_own_token(follower, site)
+        for row in ROWS:
+            problems += walk(row, follower, site, token_with)
+            if row.consumes:
+                site = planted(follower, random)
+    assert not problems, "\n".join(problems)
+
+
+def operations_without_row(agent: GuardedAgent) -> list[str]:
+    paths = agent.do("GET /v1/openapi.json")["paths"]
+    operations = [f"{method.upper()} {path}" for path in paths for method in paths[path]]
+    assert len(operations) > 150
+    operations.sort(key=lambda each: each.count("{"))  # a row counts for its closest operation
+    patterns = {each: re.compile(re.sub(r"\{\w+\}", "[^/]+", each)) for each in operations}
+    lines = (LOGIN, SELF, LOGOUT, *(row.line.partition("?")[0] for row in ROWS))
+    covered = {
+        next((op for op in operations if patterns[op].fullmatch(line)), "") for line in lines
+    }
+    return sorted({*operations} - covered)
+
+
+def planted(agent: GuardedAgent, random: Random) -> Site:
+    index = agent.do("GET /v1/agent/self")["Stats"]["raft"]["applied_index"]
+    site = plant(new_site(random, f"s{index}-"), [agent])
+    wait_until(
+        lambda: "Flags" in agent.send(fill("GET /v1/history/<key>", site)).text,
+        lambda: "the key in the history",
+    )
+    return {**site, "agent": agent.name, "index": index}
+
+
+def walk_own_token(agent: GuardedAgent, site: Site) -> None:
+    login = {"AuthMethod": site["method"], "BearerToken": site["jwt"]}
+    assert agent.send(LOGIN, {**login, "BearerToken": site["jwt"][:-8]}, "").status in (403, 500)
+    token = agent.do(LOGIN, login, "")["SecretID"]
+    tokens = ("", site["token"], token)
+    assert [agent.send(SELF, "", each).status for each in tokens] == [403, 200, 200]
+    assert [agent.send(LOGOUT, "", each).status for each in tokens] == [403, 403, 200]
+
+
+def walk(
+    row: AccessRow, agent: GuardedAgent, site: Site, token_with: Callable[[str], str]
+) -> Iterator[str]:
+    line, body, shows = (fill(each, site) for each in (row.line, row.body, row.shows))
+    needs = parse_needs(fill(row.needs, site))
+    weak = {"no token": "", **{f"no {need}": token_with(all_except(*need)) for need in needs}}
+    for name, token in weak.items():
+        reply = agent.send(line, body, token)
+        expected = row.refused if needs else (row.allowed,)
+        if shows in reply.text if shows else reply.status not in expected:
+            yield f"{row.line} {row.body} with {name}: {reply.status} {reply.text[:200]!r}"
+    reply = agent.send(line, body, token_with("\n".join(only(*need) for need in needs)))
+    if reply.status != row.allowed or shows not in reply.text:
+        yield f"{row.line} {row.body} with its rights: {reply.status} {reply.text[:200]!r}"
+
+
+def only(resource: str, name: str, access: str) -> str:
+    level = access.partition("-")[0]
+    return str(OracleRule(resource, name, access == "write-tree", level, access == "read-secret"))
+
+
+def all_except(resource: str, name: str, access: str) -> str:
+    """Rules that allow everything except this access, secrets, and writing tokens."""
+    rules = [OracleRule(each, "", True, "write") for each in NAMED]
+    others = (each for each in UNNAMED if each != resource)
+    rules += [OracleRule(each, "", False, "read" if each == "acl" else "write") for each in others]
+    name += "below" if access == "write-tree" else ""
+    rules.append(OracleRule(resource, name, False, "deny" if access == "read" else "read"))
+    return "\n".join(map(str, rules))

@@ -1,0 +1,113 @@
+"""Generated requests with weak tokens leak nothing. `make leak-campaign` sends 20,000."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
+from itertools import takewhile
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import any_token
+from registry.state.key_listings import KvKeys
+from registry.state.kv import KvGet, KvSet
+from registry.testing.process import wait_until
+from support.leaks.cluster import MASTER, guarded_cluster
+from support.leaks.search import ALL_ROWS, LeakSearch
+from support.seeds import seed_from
+
+REQUESTS = int(os.environ.get("REGISTRY_LEAK_REQUESTS", "300"))
+SEED = seed_from("REGISTRY_LEAK_SEED")
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("leaks")
+
+
+@pytest.fixture(scope="module")
+def search(root: Path) -> Iterator[LeakSearch]:
+    logger = logging.getLogger("registry")
+    level = logger.level
+    with guarded_cluster(root) as agents:
+        search = LeakSearch(agents, SEED)
+        logger.setLevel(logging.DEBUG)
+        logger.addHandler(search)
+        try:
+            search.prepare()
+            yield search
+        finally:
+            logger.removeHandler(search)
+            logger.setLevel(level)
+
+
+def test_weak_tokens_learn_and_change_nothing(search: LeakSearch, root: Path) -> None:
+    leaks = search.run(REQUESTS)
+    print(f"REGISTRY_LEAK_SEED={SEED}", dict(sorted(search.counts.items())))
+    for what, example in sorted(leaks.items()):
+        print(f"{what}\n    {example}")
+    assert not list(leaks)
+    assert all(search.counts[each] for each in ("names judged", "twins", "log lines"))
+    audit = (root / "audit.json").read_text().splitlines()
+    assert audit
+    assert not list(filter(search.has_secret, audit))[:3]
+
+
+def _is_last_handler(search: LeakSearch) -> bool:
+    return logging.getLogger("registry").handlers[-1] is search
+
+
+def test_the_live_log_hides_names_from_a_weak_token(search: LeakSearch) -> None:
+    agent, key = search.agents[0], search.sites[0][0]["key"]
+    for token in (agent.token_with('agent_prefix "" { policy = "read" }'), MASTER):
+        with closing(HTTPConnection(agent.address, timeout=30)) as connection:
+            connection.request("GET", f"/v1/agent/monitor?loglevel=debug&token={token}")
+            with connection.getresponse() as log:
+                wait_until(lambda: not _is_last_handler(search), lambda: "the live log")
+                for _ in range(2):  # a request may be logged after its answer
+                    agent.do(f"GET /v1/kv/{key}")
+                logging.getLogger("registry.test").info("the end")
+                text = b"".join(takewhile(lambda line: b"the end" not in line, log)).decode()
+        assert ("Request finished" in text, key in text) == (True, token == MASTER)
+        wait_until(lambda: _is_last_handler(search), lambda: "its end")
+
+
+_list_keys = KvKeys.rows_as
+
+
+def _unfiltered(query: KvKeys, rights: Rights, reader: Any) -> Any:
+    return _list_keys(query, ALL_RIGHTS, reader)
+
+
+def _only_if_it_exists(query: KvGet, rights: Rights, reader: Any) -> None:
+    if query.run(reader)[1]:
+        rights.validate("key", query.key, "read")
+
+
+def _logging(query: KvGet, rights: Rights, reader: Any) -> None:
+    logging.getLogger("registry.test").debug("read: entry=%s", query.run(reader))
+
+
+@pytest.mark.parametrize(
+    ("kind", "method", "faulty", "line", "report"),
+    [
+        (KvKeys, "rows_as", _unfiltered, "GET /v1/kv/?keys", "key in the answer"),
+        (KvGet, "authorize", _only_if_it_exists, "GET /v1/kv/<key>", "tells existence"),
+        (KvGet, "authorize", _logging, "GET /v1/kv/<key>", "secret in the log"),
+        (KvSet, "authorize", any_token, "PUT /v1/kv/<key>", "changed"),
+    ],
+    ids=["name", "existence", "log", "write"],
+)
+def test_a_planted_leak_is_found(
+    search: LeakSearch, kind: type, method: str, faulty: Any, line: str, report: str
+) -> None:
+    rows = [row for row in ALL_ROWS if row.line in (line, "GET /v1/status/leader")]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(kind, method, faulty)
+        assert any(what.startswith(report) for _ in range(20) for what in search.run(10, rows))

@@ -1,0 +1,146 @@
+"""Fills a cluster with objects whose names are random, so that a name in an answer is evidence.
+
+A *site* is one object of each kind. Templates refer to its names as `<key>`, `<node>` and so on.
+Each name ends in twelve random hex digits, its *canary*.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from collections.abc import Sequence
+from random import Random
+from typing import Any
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from support.leaks.cluster import GOSSIP_KEY, GuardedAgent, new_key
+
+Site = dict[str, str]
+
+_NODE, _SERVICE = "node:<node>:read", "service:<service>:read"
+_SESSION, _QUERY = "session:<node>:read", "query:<query>:read"
+
+#: Name -> the rights that show it. An object that a token may read names the objects it refers to.
+SHOWN_BY = {
+    **dict.fromkeys(("key", "value"), "key:<key>:read"),
+    "secret_key": "key:<secret_key>:read",
+    "secret": "key:<secret_key>:read-secret",
+    "app": "key:config/<app>/default/a:read",
+    "setting": "key:config/<app>/default/a:read",
+    **dict.fromkeys(("node", "node_check"), f"{_NODE} | {_SESSION}"),
+    **dict.fromkeys(("node_id", "node_meta"), _NODE),
+    "service": f"{_SERVICE} | {_QUERY} | service:<proxy>:read | service:<gateway>:read",
+    "tag": _SERVICE,
+    **dict.fromkeys(("instance", "check", "output"), f"{_SERVICE} {_NODE}"),
+    "proxy": "service:<proxy>:read",
+    "gateway": "service:<gateway>:read",
+    **dict.fromkeys(("local", "local_id", "local_check"), "service:<local>:read"),
+    "session": f"{_SESSION} | key:<key>:read",
+    "session_name": _SESSION,
+    **dict.fromkeys(("query", "query_id"), _QUERY),
+    **dict.fromkeys(("event", "payload"), "event:<event>:read"),
+    **dict.fromkeys(("policy", "policy_id", "role", "role_id", "method", "rule"), "acl::read"),
+    **dict.fromkeys(("accessor", "description", "legacy_accessor"), "acl::read"),
+    **dict.fromkeys(("token", "legacy"), "acl::write"),
+}
+#: The names that no log may contain.
+SECRETS = ("secret", "token", "legacy", "value")
+_UUIDS = (
+    *("node_id", "session", "query_id", "policy_id", "role_id", "rule"),
+    *("accessor", "legacy_accessor", "token", "legacy"),
+)
+
+_SIGNER = ec.generate_private_key(ec.SECP256R1())
+_PUBLIC = _SIGNER.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+_CONSTANTS = {
+    "jwt": jwt.encode({"sub": "a", "nbf": 1, "iat": 1, "exp": 1 << 32}, _SIGNER, "ES256"),
+    "gossip_key": GOSSIP_KEY,
+    "other_key": new_key(),
+}
+
+METHOD = {
+    "Name": "<method>",
+    "Type": "jwt",
+    "Config": {"JWTValidationPubKeys": [_PUBLIC.decode()], "JWTSupportedAlgs": ["ES256"]},
+}
+RULE = {"AuthMethod": "<method>", "BindType": "role", "BindName": "<role>"}
+QUERY = {"Name": "<query>", "Service": {"Service": "<service>"}}
+SESSION = {"Name": "<session_name>", "Node": "<node>", "NodeChecks": ["<node_check>"]}
+LOCAL = {"Name": "<local>", "ID": "<local_id>", "Check": {"CheckID": "<local_check>", "TTL": "9h"}}
+COORDINATE = {"Node": "<node>", "Coord": {"Vec": [0.1] * 8, "Error": 1.5, "Height": 0.01}}
+DEFAULTS = {"Kind": "service-defaults", "Name": "<service>"}
+ON_NODE = {"Node": "<node>", "SkipNodeUpdate": True}
+
+_REGISTRATION = {
+    "Node": "<node>",
+    "ID": "<node_id>",
+    "Address": "192.0.2.1",
+    "NodeMeta": {"m": "<node_meta>"},
+    "Service": {"Service": "<service>", "ID": "<instance>", "Tags": ["<tag>"]},
+    "Checks": [
+        {"Name": "<node_check>", "Status": "passing"},
+        {"Name": "<check>", "Status": "warning", "ServiceID": "<instance>", "Output": "<output>"},
+    ],
+}
+_PROXY = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "<service>"}}
+_GATEWAY = {"Kind": "ingress-gateway", "Service": "<gateway>", "Port": 2}
+_LISTENERS = [{"Port": 3, "Protocol": "tcp", "Services": [{"Name": "<service>"}]}]
+_TOKEN = {"AccessorID": "<accessor>", "SecretID": "<token>", "Description": "<description>"}
+
+#: Request, body, and the name that takes the `ID` of the answer.
+_PLANTING: tuple[tuple[str, Any, str], ...] = (
+    ("PUT /v1/catalog/register", _REGISTRATION, ""),
+    ("PUT /v1/catalog/register", {**ON_NODE, "Service": {"Service": "<proxy>", **_PROXY}}, ""),
+    ("PUT /v1/catalog/register", {**ON_NODE, "Service": _GATEWAY}, ""),
+    (
+        "PUT /v1/config",
+        {"Kind": "ingress-gateway", "Name": "<gateway>", "Listeners": _LISTENERS},
+        "",
+    ),
+    ("PUT /v1/config", DEFAULTS, ""),
+    ("PUT /v1/coordinate/update", COORDINATE, ""),
+    ("PUT /v1/session/create", SESSION, "session"),
+    ("PUT /v1/kv/<key>?acquire=<session>", "<value>", ""),
+    ("PUT /v1/kv/<secret_key>?secret", "<secret>", ""),
+    ("PUT /v1/kv/config/<app>/default/a", "<setting>", ""),
+    ("PUT /v1/event/fire/<event>", "<payload>", ""),
+    ("PUT /v1/acl/policy", {"Name": "<policy>"}, "policy_id"),
+    ("PUT /v1/acl/role", {"Name": "<role>"}, "role_id"),
+    ("PUT /v1/acl/token", _TOKEN, ""),
+    ("PUT /v1/acl/create", {"ID": "<legacy>", "Type": "client", "Rules": 'operator = "read"'}, ""),
+    ("PUT /v1/acl/auth-method", METHOD, ""),
+    ("PUT /v1/acl/binding-rule", RULE, "rule"),
+    ("POST /v1/query", QUERY, "query_id"),
+    ("POST /v1/query", {**QUERY, "Name": "<query>-with-token", "Token": "<token>"}, ""),
+)
+
+
+def new_site(random: Random, prefix: str) -> Site:
+    """Names for a site that does not exist yet. All except ids begin with `prefix`."""
+    names = {kind: prefix + random.randbytes(6).hex() for kind in SHOWN_BY}
+    ids = {kind: str(uuid.UUID(bytes=random.randbytes(16))) for kind in _UUIDS}
+    upper = {kind.upper(): names[kind].upper() for kind in ("node", "service")}
+    return {**names, **ids, **_CONSTANTS, **upper, "prefix": prefix}
+
+
+def fill(template: Any, site: Site) -> str:
+    """A text, or other data as JSON, with the names of the site."""
+    text = template if isinstance(template, str) else json.dumps(template)
+    return re.sub(r"<(\w+)>", lambda found: site[found[1]], text)
+
+
+def plant(site: Site, agents: Sequence[GuardedAgent]) -> Site:
+    """Create the objects of a site. Ids that the servers choose replace those in `site`."""
+    for line, body, name in _PLANTING:
+        answer = agents[0].do(fill(line, site), fill(body, site))
+        if name:
+            site[name] = answer["ID"]
+    legacy = agents[0].do("GET /v1/acl/token/self", token=site["legacy"])
+    site["legacy_accessor"] = legacy["AccessorID"]
+    for agent in agents:
+        agent.do("PUT /v1/agent/service/register", fill(LOCAL, site))
+    return site

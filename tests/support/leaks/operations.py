@@ -1,0 +1,286 @@
+"""A request for each operation of the API, with the rights that it needs.
+
+The names in angle brackets are those of `canaries`; `<agent>` is the agent that is asked.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from support.leaks import canaries
+
+
+class AccessRow(NamedTuple):
+    line: str  # "METHOD URL"
+    needs: str  # as `oracle.parse_needs` reads them; "" = open to all
+    body: Any = ""
+    shows: str = ""  # for a filtered answer: a text that it has only with the rights
+    refused: tuple[int, ...] = (403,)  # otherwise: the status without the rights
+    allowed: int = 200  # the status with the rights
+    consumes: bool = False  # whether the site is incomplete afterwards
+
+    @property
+    def writes(self) -> bool:
+        return not self.line.startswith("GET") and not self.shows
+
+
+def _rows(needs: str, *lines: str, **more: Any) -> list[AccessRow]:
+    return [AccessRow(line, needs, **more) for line in lines]
+
+
+def _gets(needs: str, paths: str, **more: Any) -> list[AccessRow]:
+    return _rows(needs, *(f"GET /v1/{path}" for path in paths.split()), **more)
+
+
+def _txn(needs: str, kind: str, verb: str, shows: str = "", **fields: Any) -> AccessRow:
+    body = [{kind: {"Verb": verb, **fields}}]
+    return AccessRow("PUT /v1/txn", needs, body, shows, (409,), consumes="delete" in verb)
+
+
+KEY, KEY_W = "key:<key>:read", "key:<key>:write"
+NODE, NODE_W = "node:<node>:read", "node:<node>:write"
+SERVICE, SERVICE_W = "service:<service>:read", "service:<service>:write"
+LOCAL, LOCAL_W = "service:<local>:read", "service:<local>:write"
+SESSION, SESSION_W = "session:<node>:read", "session:<node>:write"
+INSTANCE, GATEWAY = f"{NODE} {SERVICE}", f"service:<gateway>:read {SERVICE}"
+AGENT_W, ACL_W, OPERATOR_W = "agent:<agent>:write", "acl::write", "operator::write"
+
+_OPEN = [
+    AccessRow("GET /", "", allowed=301),
+    *_rows("", "GET /robots.txt", "GET /ui/"),
+    *_gets("", "status/leader status/peers catalog/datacenters coordinate/datacenters"),
+    *_gets("", "openapi.json agent/version acl/replication acl/info/<legacy> internal/ui/panels"),
+    AccessRow("PUT /v1/acl/bootstrap", "", allowed=403),
+    AccessRow("POST /v1/acl/explain", "", {"Requests": []}),
+    AccessRow("POST /v1/internal/acl/authorize", "", []),
+]
+
+_KEYS = [
+    *_gets(KEY, "kv/<key> kv/<key>?raw"),
+    *_gets(
+        KEY,
+        "kv/?recurse kv/?keys kv/<prefix>?recurse kv/<key>?recurse kv/<key>?keys",
+        shows="<key>",
+    ),
+    *_gets(KEY, "stream?topic=prefix: stream?topic=names:<prefix>", shows="<key>"),
+    *_gets(KEY, "stream?topic=key:<key>", shows="<session>"),
+    *_gets(KEY, "internal/ui/search?text=<prefix> internal/ui/search?text=<value>", shows="<key>"),
+    *_gets("key:<secret_key>:read-secret", "kv/<secret_key>?raw"),
+    _txn(KEY, "KV", "get", "<session>", Key="<key>"),
+    _txn(KEY, "KV", "get-tree", "<key>", Key="<prefix>"),
+    _txn(KEY, "KV", "check-session", Key="<key>", Session="<session>"),
+    _txn(KEY_W, "KV", "set", Key="<key>"),
+    *_rows(KEY_W, "PUT /v1/kv/<key>", "PUT /v1/kv/<key>?cas=0"),
+    *_rows(KEY_W, "PUT /v1/kv/<key>?release=<session>", "PUT /v1/kv/<key>?acquire=<session>"),
+    AccessRow("PUT /v1/kv/<secret_key>?secret", "key:<secret_key>:write", "new"),
+    AccessRow("PUT /v1/kv/<secret_key>?flags=1&secret", "key:<secret_key>:write", "<secret>"),
+    *_rows(KEY_W, "DELETE /v1/kv/<key>?cas=1", "DELETE /v1/kv/<key>"),
+    AccessRow("DELETE /v1/kv/<prefix>?recurse", "key:<prefix>:write-tree"),
+    AccessRow("DELETE /v1/kv/?recurse", "key::write-tree"),
+    _txn("key:<prefix>:write-tree", "KV", "delete-tree", Key="<prefix>"),
+]
+
+_INSTANCE = {"ID": "<instance>", "Service": "<service>", "Port": 9}
+_CHECK = {"Node": "<node>", "CheckID": "<check>"}
+_CATALOG = [
+    *_gets(
+        NODE, "catalog/nodes catalog/node/<node> catalog/node-services/<node>", shows="<node_id>"
+    ),
+    *_gets(
+        NODE, "internal/ui/nodes internal/ui/node/<node> health/node/<node>", shows="<node_check>"
+    ),
+    *_gets(NODE, "stream?topic=nodes stream?topic=node:<node>", shows="<node_check>"),
+    *_gets(NODE, "coordinate/nodes", shows="<node>"),
+    *_gets(NODE, "coordinate/node/<node>"),
+    *_gets(SERVICE, "catalog/services", shows="<tag>"),
+    *_gets(INSTANCE, "internal/ui/services stream?topic=services", shows="<tag>"),
+    *_gets(INSTANCE, "catalog/service/<service> health/service/<service>", shows="<instance>"),
+    *_gets(INSTANCE, "health/checks/<service> health/state/any", shows="<check>"),
+    *_gets(INSTANCE, "stream?topic=checks stream?topic=service:<service>", shows="<check>"),
+    *_gets(INSTANCE, "internal/ui/origins?node=<node>", shows="<instance>"),
+    *_gets(
+        f"{NODE} service:<proxy>:read",
+        "catalog/connect/<service> health/connect/<service>",
+        shows="<proxy>",
+    ),
+    *_gets(f"{GATEWAY} {NODE}", "health/ingress/<service>", shows="<gateway>"),
+    *_gets(GATEWAY, "catalog/gateway-services/<gateway>", shows="<service>"),
+    *_gets(f"{GATEWAY} {NODE}", "internal/ui/gateway-services-nodes/<gateway>", shows="<service>"),
+    *_gets(SERVICE, "config/service-defaults", shows="<service>"),
+    *_gets(SERVICE, "config/service-defaults/<service>"),
+    *_gets(NODE, "internal/ui/summary", shows="<node>"),
+    *_gets("", "internal/ui/times?index=1 internal/ui/overview operator/usage"),
+    _txn(NODE, "Node", "get", "<node_id>", Node={"Node": "<node>"}),
+    _txn(NODE, "Node", "get", "<node_meta>", Node={"ID": "<node_id>"}),
+    _txn(INSTANCE, "Service", "get", "<tag>", Node="<node>", Service={"ID": "<instance>"}),
+    _txn(INSTANCE, "Check", "get", "<output>", Check=_CHECK),
+    _txn(SERVICE_W, "Service", "set", Node="<node>", Service=_INSTANCE),
+    AccessRow("PUT /v1/config", SERVICE_W, canaries.DEFAULTS),
+    AccessRow("DELETE /v1/config/service-defaults/<service>", SERVICE_W),
+    AccessRow("PUT /v1/coordinate/update", NODE_W, canaries.COORDINATE),
+    AccessRow("PUT /v1/catalog/register", NODE_W, {"Node": "<node>", "Address": "192.0.2.9"}),
+    AccessRow("PUT /v1/catalog/register", SERVICE_W, {**canaries.ON_NODE, "Service": _INSTANCE}),
+    AccessRow(
+        "PUT /v1/internal/ui/maintenance?node=<node>&enable=true", NODE_W, refused=(403, 404)
+    ),
+    AccessRow("PUT /v1/internal/ui/remove?node=<node>", NODE_W, refused=(403, 404), consumes=True),
+    AccessRow("PUT /v1/catalog/deregister", NODE_W, {"Node": "<node>"}, consumes=True),
+]
+
+_SESSIONS_QUERIES_EVENTS = [
+    *_gets(
+        SESSION, "session/list session/node/<node> session/info/<session>", shows="<session_name>"
+    ),
+    *_gets(SESSION, "stream?topic=sessions", shows="<session_name>"),
+    *_gets(KEY, "stream?topic=locks", shows="<key>"),
+    *_gets("", "internal/ui/lock-waits?session=<session>"),
+    AccessRow("PUT /v1/session/create", SESSION_W, canaries.SESSION),
+    *_rows(SESSION_W, "PUT /v1/session/renew/<session>", "PUT /v1/session/destroy/<session>"),
+    *_gets("query:<query>:read", "query", shows="<query_id>"),
+    *_gets("query:<query>:read", "query/<query_id> query/<query>/explain"),
+    *_gets(INSTANCE, "query/<query>/execute", shows="<instance>"),
+    AccessRow("PUT /v1/query/<query_id>", "query:<query>:write", canaries.QUERY),
+    AccessRow("DELETE /v1/query/<query_id>", "query:<query>:write"),
+    AccessRow("POST /v1/query", "query:<query>:write", canaries.QUERY),
+    *_gets("event:<event>:read", "event/list event/list?name=<event>", shows="<event>"),
+    AccessRow("PUT /v1/event/fire/<event>", "event:<event>:write"),
+]
+
+_AGENT = [
+    *_gets("agent:<agent>:read", "agent/self agent/metrics agent/monitor agent/plugins"),
+    *_gets("node:<agent>:read", "agent/members agent/members?wan=1", shows="<agent>"),
+    *_gets(LOCAL, "agent/services agent/checks", shows="<local_id>"),
+    *_gets(LOCAL, "agent/service/<local_id>"),
+    *_gets(
+        LOCAL, "agent/health/service/id/<local_id> agent/health/service/name/<local>", allowed=503
+    ),
+    *_rows(
+        LOCAL_W, *(f"PUT /v1/agent/check/{to}/<local_check>" for to in ("pass", "warn", "fail"))
+    ),
+    AccessRow("PUT /v1/agent/check/update/<local_check>", LOCAL_W, {"Status": "passing"}),
+    AccessRow("PUT /v1/agent/check/deregister/<local_check>", LOCAL_W),
+    AccessRow("PUT /v1/agent/service/maintenance/<local_id>?enable=true", LOCAL_W),
+    AccessRow("PUT /v1/agent/service/deregister/<local_id>", LOCAL_W),
+    AccessRow("PUT /v1/agent/service/register", LOCAL_W, canaries.LOCAL),
+    AccessRow("PUT /v1/agent/check/register", "node:<agent>:write", {"Name": "a", "TTL": "9h"}),
+    AccessRow("PUT /v1/agent/maintenance?enable=true", "node:<agent>:write"),
+    AccessRow("PUT /v1/agent/join/127.0.0.1:1", AGENT_W, allowed=500),
+    AccessRow("PUT /v1/agent/token/replication", AGENT_W, {"Token": "<token>"}),
+    AccessRow("PUT /v1/agent/reload", AGENT_W),
+]
+
+_ACL = [
+    *_gets("acl::read", "acl/tokens acl/token/<accessor> acl/rules/translate/<legacy_accessor>"),
+    *_gets("acl::read", "acl/policies acl/policy/<policy_id> acl/policy/name/<policy>"),
+    *_gets("acl::read", "acl/roles acl/role/<role_id> acl/role/name/<role>"),
+    *_gets("acl::read", "acl/auth-methods acl/auth-method/<method>"),
+    *_gets("acl::read", "acl/binding-rules acl/binding-rule/<rule>"),
+    *_gets("acl::read", "acl/suggest/<accessor>"),
+    *_gets(ACL_W, "acl/list snapshot"),
+    AccessRow("POST /v1/acl/rules/translate", "acl::read", 'operator = "read"'),
+    AccessRow("POST /v1/acl/explain", "acl::read", {"AccessorID": "<accessor>", "Requests": []}),
+    *_rows(ACL_W, "PUT /v1/acl/token", "PUT /v1/acl/token/<accessor>", body={}),
+    *_rows(ACL_W, "PUT /v1/acl/token/<accessor>/clone", "PUT /v1/acl/create", body={}),
+    *_rows(ACL_W, "PUT /v1/acl/policy", "PUT /v1/acl/role", body={"Name": "<tag>"}),
+    AccessRow("PUT /v1/acl/policy/<policy_id>", ACL_W, {"Name": "<policy>"}),
+    AccessRow("PUT /v1/acl/role/<role_id>", ACL_W, {"Name": "<role>"}),
+    AccessRow("PUT /v1/acl/auth-method", ACL_W, {**canaries.METHOD, "Name": "<tag>"}),
+    AccessRow("PUT /v1/acl/auth-method/<method>", ACL_W, canaries.METHOD),
+    *_rows(
+        ACL_W, "PUT /v1/acl/binding-rule", "PUT /v1/acl/binding-rule/<rule>", body=canaries.RULE
+    ),
+    AccessRow("PUT /v1/acl/update", ACL_W, {"ID": "<legacy>", "Type": "client"}),
+    *_rows(ACL_W, "PUT /v1/acl/clone/<legacy>", "PUT /v1/acl/destroy/<legacy>"),
+    *_rows(ACL_W, "DELETE /v1/acl/token/<accessor>", "DELETE /v1/acl/policy/<policy_id>"),
+    *_rows(ACL_W, "DELETE /v1/acl/role/<role_id>", "DELETE /v1/acl/binding-rule/<rule>"),
+    AccessRow("DELETE /v1/acl/auth-method/<method>", ACL_W, consumes=True),
+]
+
+_PLUGINS = [
+    *_gets(KEY, "history/<key> history-diff/<key>?from=<index>"),
+    *_gets(KEY, "history-diff/?recurse&limit=1000&from=<index>", shows="<key>"),
+    *_gets("key:config/<app>/default/a:read", "appconfig/<app>", shows="<setting>"),
+    *_gets(INSTANCE, "prometheus/sd", shows="<instance>"),
+    *_rows(
+        KEY,
+        "GET /ui/panels/history/latest",
+        "GET /ui/panels/history/key?subject=<key>",
+        shows="<value>",
+    ),
+    AccessRow("PUT /v1/history-rollback/<key>?to=<index>", KEY_W, refused=(403, 409)),
+]
+
+_KEYRING = "/v1/operator/keyring"
+_OPERATOR = [
+    *_gets("operator::read", "agent/host operator/raft/configuration"),
+    *_gets("operator::read", "operator/autopilot/configuration operator/autopilot/health"),
+    *_gets("operator::read", "operator/autopilot/state internal/ui/cluster"),
+    *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
+    AccessRow(f"GET {_KEYRING}", "keyring::read", refused=(500,)),
+    AccessRow(f"PUT {_KEYRING}", "keyring::write", {"Key": "<gossip_key>"}, refused=(500,)),
+    AccessRow(f"POST {_KEYRING}", "keyring::write", {"Key": "<other_key>"}, refused=(500,)),
+    AccessRow(f"DELETE {_KEYRING}", "keyring::write", {"Key": "<other_key>"}, refused=(500,)),
+    AccessRow("PUT /v1/operator/autopilot/configuration?cas=1", OPERATOR_W, {}),
+    # These requests pass the gate and then fail, so that the cluster stays as it is.
+    AccessRow("DELETE /v1/operator/raft/peer?id=<node_id>", OPERATOR_W, allowed=500),
+    AccessRow("POST /v1/operator/raft/transfer-leader?id=<node_id>", OPERATOR_W, allowed=500),
+    AccessRow("PUT /v1/agent/force-leave/<node>", OPERATOR_W, allowed=500),
+    AccessRow("PUT /v1/snapshot", ACL_W, "not a snapshot", allowed=500),
+    AccessRow("PUT /v1/agent/leave", AGENT_W),
+]
+
+#: In this order each request finds its objects. The last one stops the agent.
+ROWS = [*_OPEN, *_KEYS, *_CATALOG, *_SESSIONS_QUERIES_EVENTS, *_AGENT, *_ACL, *_PLUGINS, *_OPERATOR]
+
+_EITHER = f"{SERVICE_W} | {NODE_W}"
+_OWN_NODE = {"Node": "own-node", "ID": "<node_id>", "Address": "192.0.2.7"}
+_OWN_SERVICE = {"ID": "<instance>", "Service": "own-service"}
+_OWN_CHECK = {**_CHECK, "Name": "a", "ServiceID": "own-service", "ServiceName": "own-service"}
+_WITH_CHECK = {**canaries.ON_NODE, "Service": {"Service": "own-service"}, "Check": _OWN_CHECK}
+
+#: Requests that use rights on names with the prefix `own-` to reach other objects by their ids.
+TRICKS = [
+    AccessRow("PUT /v1/catalog/register", NODE_W, _OWN_NODE),
+    AccessRow("PUT /v1/catalog/register", SERVICE_W, {**canaries.ON_NODE, "Service": _OWN_SERVICE}),
+    AccessRow("PUT /v1/catalog/register", _EITHER, _WITH_CHECK),
+    AccessRow("PUT /v1/catalog/deregister", _EITHER, _CHECK),
+    AccessRow("PUT /v1/catalog/deregister", _EITHER, {"Node": "<node>", "ServiceID": "<instance>"}),
+    AccessRow(
+        "PUT /v1/internal/ui/remove?node=<node>&service=<instance>", _EITHER, refused=(403, 404)
+    ),
+    _txn(NODE_W, "Node", "set", Node=_OWN_NODE),
+    _txn(NODE_W, "Node", "delete", Node={"Node": "<node>"}),
+    _txn(SERVICE_W, "Service", "set", Node="<node>", Service=_OWN_SERVICE),
+    _txn(_EITHER, "Service", "delete", Node="<node>", Service=_OWN_SERVICE),
+    _txn(_EITHER, "Check", "set", Check=_OWN_CHECK),
+    _txn(_EITHER, "Check", "delete", Check=_OWN_CHECK),
+    _txn(KEY, "KV", "check-not-exists", Key="<key>"),
+    _txn(KEY, "KV", "check-index", Key="<key>", Index=1),
+    AccessRow("PUT /v1/agent/service/register", LOCAL_W, {"Name": "own-a", "ID": "<local_id>"}),
+    AccessRow(
+        "PUT /v1/agent/service/register", LOCAL_W, {**canaries.LOCAL, "Name": "own-a", "ID": ""}
+    ),
+    AccessRow("PUT /v1/agent/check/register", LOCAL_W, {"Name": "<local_check>", "TTL": "9h"}),
+    AccessRow(
+        "PUT /v1/query/<query_id>",
+        "query:<query>:write",
+        {"Name": "own-a", "Service": {"Service": "a"}},
+    ),
+]
+_OWN_WRITE = {"KV": {"Verb": "delete", "Key": "own-key"}}
+
+#: Further reads: inside transactions that write, and with names in upper case.
+READ_TRICKS = [
+    *(row._replace(body=[_OWN_WRITE, *row.body]) for row in ROWS if row.body and row.shows),
+    *_gets(NODE, "catalog/node/<node_id> catalog/node/<NODE> health/node/<NODE>", shows="<node>"),
+    *_gets(INSTANCE, "catalog/service/<SERVICE> health/service/<SERVICE>", shows="<instance>"),
+    *_gets(
+        NODE, "catalog/nodes?near=<node> catalog/services?node-meta=m:<node_meta>", shows="<node>"
+    ),
+    *_gets("key:<secret_key>:read", "history/<secret_key> kv/<secret_key>"),
+    *_gets(NODE, "catalog/services?filter=Node==%22<node>%22", shows="<node>"),
+    *_gets(SERVICE, "internal/ui/nodes?filter=Services.Service==%22<service>%22", shows="<node>"),
+    *_gets(SERVICE, "health/ingress/<SERVICE> health/checks/<SERVICE>", shows="<node>"),
+    *_gets(NODE, "session/node/<NODE> coordinate/node/<NODE>", shows="<node>"),
+    *_gets("", "acl/token/self"),
+]
