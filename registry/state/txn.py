@@ -50,9 +50,9 @@ READ_BYTES_MAX: Final = 4 << 20
 
 TOO_MANY: Final = "Transaction contains too many operations"
 
-_KV_WRITES: Final = frozenset(
-    {"set", "cas", "lock", "unlock", "delete", "delete-tree", "delete-cas"}
-)
+#: The verbs that store the value of their operation.
+VALUE_VERBS: Final = frozenset({"set", "cas", "lock", "unlock"})
+_KV_WRITES: Final = VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
 
 #: The access that a verb needs, if it is not "write". Consul wants write for check-not-exists.
 _KV_ACCESS: Final = {

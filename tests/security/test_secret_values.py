@@ -111,7 +111,9 @@ def test_only_read_secret_shows_the_value(world: World) -> None:
             found = agent.do("PUT /v1/txn", [op("get", key), op("get-tree", key)], token)
             assert [each["KV"]["Value"] for each in found["Results"]] == [value, value]
         for token, value in ((world.writer, None), (MASTER, ENCODED)):
-            found = agent.do("PUT /v1/txn", [op("delete", "none"), op("get", key)], token)
+            found = agent.do(
+                "PUT /v1/txn", [op("delete", "none"), op("get", key, Value="YQ==")], token
+            )
             assert found["Results"][0]["KV"]["Value"] == value
         assert agent.send(f"GET /v1/kv/{key}?raw", token=world.reader).text == TEXT
         assert agent.send(f"GET /v1/kv/{key}?raw", token=world.writer).status == 403

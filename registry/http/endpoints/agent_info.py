@@ -399,8 +399,8 @@ async def _reads_all_names(request: ApiRequest) -> bool:
     if request.token and request.token == request.agent.tokens.agent_master:
         return True  # this token is for repairs while no server answers
     rights = await request.agent.rights()
-    named = ("key", "service", "node", "session", "event", "query", "acl")
-    return all(rights.allows_all(resource, "read") for resource in named)
+    named = ("key", "service", "node", "session", "event", "query")
+    return rights.allows("acl", "", "read") and all(map(rights.reads_all, named))
 
 
 async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> AsyncIterator[bytes]:

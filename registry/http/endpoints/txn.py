@@ -52,6 +52,7 @@ from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
     OPERATIONS_MAX,
     TOO_MANY,
+    VALUE_VERBS,
     CheckOperation,
     KvOperation,
     KvResult,
@@ -108,7 +109,7 @@ def _check(**given: Any) -> Check:
 def _kv(
     verb: str = "", key: bytes = b"", value: bytes = b"", secret: bool = False, **given: Any
 ) -> KvOperation:
-    secret = secret and (bool(value) or verb in ("set", "cas", "lock", "unlock"))
+    secret = secret and (bool(value) or verb in VALUE_VERBS)
     return KvOperation(verb=verb, key=key, value=SecretValue(value) if secret else value, **given)
 
 

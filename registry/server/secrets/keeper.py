@@ -32,7 +32,16 @@ from registry.state.kv import (
 from registry.state.machine import StateMachine
 from registry.state.pages import Pages, encode_pages
 from registry.state.topics import ALL, Topic
-from registry.state.txn import KvResult, Txn, TxnOutcome, TxnRead, ValueWrite, value_writes
+from registry.state.txn import (
+    VALUE_VERBS,
+    KvOperation,
+    KvResult,
+    Txn,
+    TxnOutcome,
+    TxnRead,
+    ValueWrite,
+    value_writes,
+)
 from registry.values.quote import quote
 
 #: The encoded name of the field `SecretValue.sealed`. A page without it has no secret.
@@ -106,6 +115,8 @@ class SecretKeeper:
 
     def _refusal(self, write: ValueWrite, rights: Rights) -> Refused | None:
         key, value = write.key, write.value
+        if isinstance(write, KvOperation) and write.verb not in VALUE_VERBS:
+            return None  # `get` needs no right, so a refusal would tell about a hidden key
         if isinstance(value, SecretValue):
             if not value.plain:  # probably a hidden secret that a client writes back
                 return Refused(f"the secret for key {quote(key)} is empty", "bad-request")
