@@ -92,7 +92,7 @@ footer{color:var(--faint);font-size:.9em;padding:1.25rem 0 2.5rem}
 )
 
 
-def _hash_of(style: str) -> str:
+def hash_of(style: str) -> str:
     return base64.b64encode(hashlib.sha256(style.encode()).digest()).decode()
 
 
@@ -107,7 +107,7 @@ FRAME_POLICY = (
 #: The list of panels contains no foreign HTML: only this style, frames from this agent, and no
 #: script.
 LIST_POLICY = (
-    f"default-src 'none'; style-src 'sha256-{_hash_of(_LIST_CSS)}'; frame-src 'self'; "
+    f"default-src 'none'; style-src 'sha256-{hash_of(_LIST_CSS)}'; frame-src 'self'; "
     "base-uri 'none'; form-action 'self'; frame-ancestors 'self'"
 )
 

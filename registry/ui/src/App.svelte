@@ -1,14 +1,16 @@
 <script lang="ts">
+  import { untrack } from "svelte";
+  import { identity } from "./lib/access/identity.svelte";
   import { agent } from "./lib/agent.svelte";
-  import { ApiError, get } from "./lib/api";
+  import { get } from "./lib/api";
   import { arrive } from "./lib/arrival";
   import { router } from "./lib/router.svelte";
-  import { words } from "./lib/words";
-  import { PAGES } from "./pages";
+  import { languageTag, words } from "./lib/words";
+  import { pages, type Page } from "./pages";
+  import PageAccess from "./parts/access/PageAccess.svelte";
   import Frame from "./parts/Frame.svelte";
   import Notice from "./parts/Notice.svelte";
   import Toasts from "./parts/Toasts.svelte";
-  import Token from "./parts/Token.svelte";
 
   const t = words(
     {
@@ -20,7 +22,6 @@
       reload: "Reload",
       unreachable: "The agent does not answer",
       again: "Try again",
-      forbidden: "This agent wants an access token",
     },
     {
       unknown: "没有这个页面",
@@ -31,7 +32,6 @@
       reload: "重新加载",
       unreachable: "代理没有响应",
       again: "重试",
-      forbidden: "此代理需要访问令牌",
     },
   );
 
@@ -40,12 +40,27 @@
     DebugConfig: { DNSDomain: string; DNSPort: number };
   }
 
-  async function begin(): Promise<void> {
-    const { value } = await get<Self>("/v1/agent/self");
-    agent.datacenter = value.Config.Datacenter;
-    agent.node = value.Config.NodeName;
-    const { DNSDomain, DNSPort } = value.DebugConfig;
+  interface Start {
+    Datacenter: string;
+    AccessControl: typeof agent.accessControl;
+    KeyPlugins: string[];
+  }
+
+  /** Loads the settings that need `agent:read`. The pages also work without them. */
+  async function loadSettings(): Promise<void> {
+    agent.node = agent.domain = "";
+    const self = await get<Self>("/v1/agent/self").catch(() => null);
+    if (!self) return;
+    agent.node = self.value.Config.NodeName;
+    const { DNSDomain, DNSPort } = self.value.DebugConfig;
     if (DNSPort > 0) agent.domain = DNSDomain.replace(/\.$/, "");
+  }
+
+  async function begin(): Promise<void> {
+    const { value } = await get<Start>("/v1/internal/ui/start", { dc: undefined });
+    agent.datacenter = value.Datacenter;
+    agent.accessControl = value.AccessControl;
+    agent.keyPlugins = value.KeyPlugins;
     const { datacenter, page } = router.place;
     if (!page) {
       router.go(router.to("overview", "", {}, datacenter || agent.datacenter), { replace: true });
@@ -54,47 +69,57 @@
 
   let start = $state.raw(begin());
 
-  const page = $derived(PAGES.find((each) => each.id === router.place.page));
-  const place = $derived([router.place.datacenter, page?.id, router.place.name].join("/"));
+  const shownPages = $derived((languageTag(), pages()));
+  const page = $derived(shownPages.find((each) => each.id === router.place.page));
+  const place = $derived([router.place.datacenter, page?.id, router.place.name, identity().token?.accessor].join("/"));
 
   $effect(() => {
+    identity();
+    untrack(loadSettings);
+  });
+
+  $effect(() => {
+    document.documentElement.lang = languageTag();
     document.title = [router.place.name, page?.title, router.place.datacenter || agent.datacenter]
       .filter(Boolean)
       .join(" · ");
   });
 </script>
 
-<Frame {page}>
-  {#await start then}
-    {#if page}
-      {#await page.load() then { default: Shown }}
+{#snippet content(page: Page)}
+  {#await page.load() then { default: Shown }}
+    <svelte:boundary>
+      <Shown name={router.place.name} />
+      {#snippet failed(problem)}
+        <Notice kind="bad" title={t("failed")}>{String(problem)}</Notice>
+      {/snippet}
+    </svelte:boundary>
+    <span hidden {@attach () => arrive(place)}></span>
+  {:catch}
+    <Notice kind="warn" title={t("missing")}>
+      <p>{t("missingAbout")}</p>
+      <button class="button" onclick={() => location.reload()}>{t("reload")}</button>
+    </Notice>
+  {/await}
+{/snippet}
+
+<!-- No component, and so none of its data, outlives the identity or the language. -->
+{#key [identity(), languageTag()]}
+  <Frame {page}>
+    {#await start then}
+      {#if page}
         {#key `${router.place.datacenter}/${page.id}`}
-          <svelte:boundary>
-            <Shown name={router.place.name} />
-            {#snippet failed(problem)}
-              <Notice kind="bad" title={t("failed")}>{String(problem)}</Notice>
-            {/snippet}
-          </svelte:boundary>
+          <PageAccess {page}>{@render content(page)}</PageAccess>
         {/key}
-        <span hidden {@attach () => arrive(place)}></span>
-      {:catch}
-        <Notice kind="warn" title={t("missing")}>
-          <p>{t("missingAbout")}</p>
-          <button class="button" onclick={() => location.reload()}>{t("reload")}</button>
-        </Notice>
-      {/await}
-    {:else}
-      <Notice title={t("unknown")}>{t("unknownAbout")}</Notice>
-    {/if}
-  {:catch problem}
-    {#if problem instanceof ApiError && problem.status === 403}
-      <Notice kind="warn" title={t("forbidden")}><Token /></Notice>
-    {:else}
+      {:else}
+        <Notice title={t("unknown")}>{t("unknownAbout")}</Notice>
+      {/if}
+    {:catch problem}
       <Notice kind="bad" title={t("unreachable")}>
         <p>{problem.message}</p>
         <button class="button" onclick={() => (start = begin())}>{t("again")}</button>
       </Notice>
-    {/if}
-  {/await}
-</Frame>
+    {/await}
+  </Frame>
+{/key}
 <Toasts />

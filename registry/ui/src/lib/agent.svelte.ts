@@ -1,2 +1,11 @@
-/** The agent that serves this UI. `domain`: of its DNS names, "" if it serves no DNS. `wantsToken`: it has refused a request for lack of rights. */
-export const agent = $state({ datacenter: "", node: "", domain: "", wantsToken: false });
+/** The agent that serves this UI. */
+export const agent = $state({
+  datacenter: "",
+  /** "" if the token may not read the agent's settings. */
+  node: "",
+  /** The DNS domain, or "" if it is unknown or the agent serves no DNS. */
+  domain: "",
+  accessControl: "off" as "off" | "enforce" | "observe",
+  /** The installed plugins among those that the key/value page uses. */
+  keyPlugins: [] as string[],
+});

@@ -1,7 +1,8 @@
 /** The one client of the HTTP API: every request of the UI passes here. */
 
 import { untrack } from "svelte";
-import { agent } from "./agent.svelte";
+import { denialOf } from "./access/denials";
+import { Identity, identity, switchTo } from "./access/identity.svelte";
 import { router } from "./router.svelte";
 
 export type Query = Record<string, string | number | boolean | undefined>;
@@ -22,14 +23,28 @@ export class ApiError extends Error {
   }
 }
 
-const TOKEN_KEY = "registry.token";
 const FORBIDDEN = 403;
+const TOKEN_HEADER = "X-Consul-Token";
+const OWN_TOKEN = "/v1/acl/token/self";
 
-/** Kept for this tab only: a token must not outlive the session. */
-export const token = {
-  get: (): string => sessionStorage.getItem(TOKEN_KEY) ?? "",
-  set: (value: string): void => sessionStorage.setItem(TOKEN_KEY, value),
-};
+export const isDenied = (problem: unknown): problem is ApiError =>
+  problem instanceof ApiError && problem.status === FORBIDDEN;
+
+/** The API gives this answer for an unknown token, and also for a missing policy. */
+export const isAclMissing = (problem: unknown): boolean => isDenied(problem) && problem.message.includes("ACL not found");
+
+/** Uses this token from now on. Throws `ApiError` if the agent does not accept it. */
+export async function signIn(secret: string): Promise<void> {
+  const init = { headers: { [TOKEN_HEADER]: secret } };
+  const { value } = await get<{ AccessorID: string; Description: string }>(OWN_TOKEN, { dc: undefined }, init);
+  switchTo(new Identity({ secret, accessor: value.AccessorID, description: value.Description }));
+}
+
+/** Forgets the token, which stays valid. Leaves the page, because its URL may contain a private name. */
+export function signOut(): void {
+  switchTo(new Identity());
+  router.go(router.to("overview"), { replace: true });
+}
 
 /** Path segments as a URL spells them; slashes inside a key stay. */
 export function path(...segments: string[]): string {
@@ -60,7 +75,8 @@ export async function request(
   init: RequestInit = {},
 ): Promise<Response> {
   const headers = new Headers(init.headers);
-  if (token.get()) headers.set("X-Consul-Token", token.get());
+  const caller = untrack(identity);
+  if (caller.token) headers.set(TOKEN_HEADER, caller.token.secret);
   // No form of another site can send this header, so no such form can write.
   if (method !== "GET") headers.set("X-Requested-With", "registry-ui");
   let response: Response;
@@ -69,6 +85,7 @@ export async function request(
       ...init,
       method,
       headers,
+      signal: AbortSignal.any([caller.requests.signal, ...(init.signal ? [init.signal] : [])]),
       credentials: "omit",
       cache: "no-store",
     });
@@ -77,9 +94,15 @@ export async function request(
     throw new ApiError(0, "the agent does not answer");
   }
   if (!response.ok) {
-    if (response.status === FORBIDDEN) agent.wantsToken = true;
-    const text = (await response.text()).trim();
-    throw new ApiError(response.status, text || response.statusText || String(response.status));
+    const text = (await response.text()).trim() || response.statusText || String(response.status);
+    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text);
+    if (caller.token && isAclMissing(problem)) {
+      // Only the token's own endpoint in the agent's datacenter proves that it is revoked.
+      const isProof = target === OWN_TOKEN && !placed(target, query)["dc"];
+      if (!isProof) await get(OWN_TOKEN, { dc: undefined }).catch(() => {});
+      else if (caller === identity()) switchTo(new Identity(null, true));
+    }
+    throw problem;
   }
   return response;
 }

@@ -1,13 +1,13 @@
 /** How current the open page is, and the loop that keeps it current. */
 
 import { untrack } from "svelte";
-import { ApiError } from "./api";
+import { ApiError, isDenied } from "./api";
 
 /**
  * "stalled": the agent answers, but the cluster does not. "lost": the agent does not answer.
  * "refused" is final: the agent has said why. "idle": the page shows nothing that changes.
  */
-export type Condition = "idle" | "connecting" | "live" | "stalled" | "lost" | "refused";
+export type Condition = "idle" | "connecting" | "live" | "stalled" | "lost" | "refused" | "denied";
 
 const RETRY_MS = [200, 500, 1000, 2000, 5000];
 const TOO_MANY_REQUESTS = 429;
@@ -50,7 +50,7 @@ export function keepCurrent(work: (signal: AbortSignal, tell: Tell) => Promise<v
         if (signal.aborted) return;
         const condition = judge(problem);
         tell(condition, problem instanceof Error ? problem.message : String(problem));
-        if (condition === "refused") return;
+        if (condition === "refused" || condition === "denied") return;
         await pause(RETRY_MS[Math.min(failures++, RETRY_MS.length - 1)]!, signal);
       }
     }
@@ -77,6 +77,7 @@ export function keepCurrent(work: (signal: AbortSignal, tell: Tell) => Promise<v
 }
 
 function judge(problem: unknown): Condition {
+  if (isDenied(problem)) return "denied";
   if (!(problem instanceof ApiError) || !problem.status) return "lost";
   return problem.status < 500 && problem.status !== TOO_MANY_REQUESTS ? "refused" : "stalled";
 }
@@ -97,7 +98,10 @@ export class Latest<T> {
   constructor(ask: (signal: AbortSignal, last: T | undefined) => Promise<T>, pauseMs = 0) {
     $effect(() =>
       keepCurrent(async (signal, tell) => {
-        this.value = await ask(signal, this.value);
+        this.value = await ask(signal, this.value).catch((problem) => {
+          if (isDenied(problem)) this.value = undefined;
+          throw problem;
+        });
         tell("live");
         if (pauseMs) await pause(pauseMs, signal);
       }),

@@ -1,5 +1,7 @@
 /** Places that the user has marked, and those visited last: kept in the browser, per agent. */
 
+import { identity } from "./access/identity.svelte";
+
 export interface Favourite {
   address: string;
   title: string;
@@ -7,14 +9,17 @@ export interface Favourite {
 
 const RECENT_MAX = 8;
 
-class Kept {
-  list = $state<Favourite[]>([]);
+class PlaceList {
+  #saves = $state(0);
 
-  constructor(readonly name: string) {
+  constructor(readonly name: string) {}
+
+  get list(): Favourite[] {
+    void this.#saves; // the store itself is not reactive
     try {
-      this.list = JSON.parse(localStorage.getItem(name) ?? "[]");
+      return JSON.parse(identity().store(localStorage).get(this.name) ?? "[]");
     } catch {
-      this.list = [];
+      return [];
     }
   }
 
@@ -23,13 +28,13 @@ class Kept {
   }
 
   save(list: Favourite[]): void {
-    this.list = list;
-    localStorage.setItem(this.name, JSON.stringify(list));
+    identity().store(localStorage).set(this.name, JSON.stringify(list));
+    this.#saves++;
   }
 }
 
-export const favourites = new Kept("registry.favourites");
-export const recent = new Kept("registry.recent");
+export const favourites = new PlaceList("registry.favourites");
+export const recent = new PlaceList("registry.recent");
 
 export function toggle(place: Favourite): void {
   const others = favourites.list.filter((each) => each.address !== place.address);

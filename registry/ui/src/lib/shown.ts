@@ -2,7 +2,10 @@
 
 import { language } from "./words";
 
-const relative = new Intl.RelativeTimeFormat(language, { numeric: "auto", style: "long" });
+const relative = {
+  en: new Intl.RelativeTimeFormat("en", { numeric: "auto" }),
+  zh: new Intl.RelativeTimeFormat("zh", { numeric: "auto" }),
+};
 
 const STEPS: [number, Intl.RelativeTimeFormatUnit][] = [
   [60, "second"],
@@ -17,7 +20,7 @@ const STEPS: [number, Intl.RelativeTimeFormatUnit][] = [
 export function ago(time: number | Date, now = Date.now()): string {
   let value = (Number(time) - now) / 1000;
   for (const [size, unit] of STEPS) {
-    if (Math.abs(value) < size) return relative.format(Math.round(value), unit);
+    if (Math.abs(value) < size) return relative[language].format(Math.round(value), unit);
     value /= size;
   }
   return "";

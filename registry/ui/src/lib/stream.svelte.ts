@@ -5,6 +5,7 @@
  */
 
 import { SvelteMap } from "svelte/reactivity";
+import { loadRights } from "./access/rights";
 import { request } from "./api";
 import { keepCurrent, type Tell } from "./connection.svelte";
 import { router } from "./router.svelte";
@@ -122,6 +123,8 @@ class Reader {
     const data = fields.get("data");
     if (data === undefined) return; // a comment that keeps the connection open
     const kind = fields.get("event");
+    // A revoked token causes a problem, and changed rights cause a reset.
+    if (kind === "problem" || (kind === "reset" && !this.#isNew)) void loadRights();
     if (kind === "problem") return tell("stalled", (JSON.parse(data) as { Text: string }).Text);
     if (kind === "ready") {
       this.#finish(fields.get("id") ?? "");

@@ -30,6 +30,8 @@ export async function attempt(work: () => Promise<unknown>, done = ""): Promise<
     if (done) say(done);
     return true;
   } catch (problem) {
+    // Signing out aborts requests, and the next user must not see their errors.
+    if (problem instanceof DOMException && problem.name === "AbortError") return false;
     say(problem instanceof Error ? problem.message : String(problem), { isProblem: true });
     return false;
   }

@@ -5,6 +5,8 @@
  *     t("found", { n: 3 });
  */
 
+import { createSubscriber } from "svelte/reactivity";
+
 export type Language = "en" | "zh";
 
 const SETTING = "registry.language";
@@ -15,20 +17,30 @@ function preferred(): Language {
   return (navigator.languages[0] ?? "en").toLowerCase().startsWith("zh") ? "zh" : "en";
 }
 
-export const language: Language = preferred();
-document.documentElement.lang = language === "zh" ? "zh-Hans" : "en";
+export let language: Language = preferred();
 
-/** The page loads anew: nothing else depends on the language while it is open. */
+let update = (): void => {};
+const subscribe = createSubscriber((changed) => {
+  update = changed;
+});
+
+/** The reactive form of `language`, as a tag for the `lang` attribute. */
+export function languageTag(): string {
+  subscribe();
+  return language === "zh" ? "zh-Hans" : "en";
+}
+
+/** Switches the language without a reload, which would lose the token. */
 export function choose(chosen: Language): void {
   localStorage.setItem(SETTING, chosen);
-  location.reload();
+  language = chosen;
+  update();
 }
 
 export type Values = Record<string, string | number>;
 
 export function words<T extends Record<string, string>>(en: T, zh: Record<keyof T, string>) {
-  const table: Record<keyof T, string> = language === "zh" ? zh : en;
-  return (name: keyof T, values: Values = {}): string => fill(table[name], values);
+  return (name: keyof T, values: Values = {}): string => fill((language === "zh" ? zh : en)[name], values);
 }
 
 /** `{n}` is the value, `{n|one|many}` the first text if it is 1, else the second. */

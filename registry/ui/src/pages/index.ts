@@ -1,6 +1,7 @@
 /** The pages, in the order of the menu. Each is loaded when it is first opened. */
 
 import type { Component } from "svelte";
+import { agent } from "../lib/agent.svelte";
 import { words } from "../lib/words";
 import type { IconName } from "../parts/Icon.svelte";
 
@@ -14,6 +15,7 @@ const t = words(
     cluster: "Cluster",
     events: "Events",
     plugins: "Plugins",
+    access: "Access",
   },
   {
     overview: "概览",
@@ -24,24 +26,32 @@ const t = words(
     cluster: "集群",
     events: "事件",
     plugins: "插件",
+    access: "访问控制",
   },
 );
+
+export type Filtered = "service" | "node" | "key" | "session" | "event";
 
 export interface Page {
   id: string;
   title: string;
   icon: IconName;
+  /** The resources whose rules filter the page. */
+  reads?: Filtered[];
   /** The page gets what follows it in the address as `name`, "" for the page itself. */
   load: () => Promise<{ default: Component<any> }>;
 }
 
-export const PAGES: readonly Page[] = [
-  { id: "overview", title: t("overview"), icon: "overview", load: () => import("./overview/Overview.svelte") },
-  { id: "services", title: t("services"), icon: "services", load: () => import("./services/Services.svelte") },
-  { id: "nodes", title: t("nodes"), icon: "nodes", load: () => import("./nodes/Nodes.svelte") },
-  { id: "kv", title: t("kv"), icon: "kv", load: () => import("./kv/KeyValue.svelte") },
-  { id: "sessions", title: t("sessions"), icon: "sessions", load: () => import("./sessions/Sessions.svelte") },
+const all = (): Page[] => [
+  { id: "overview", title: t("overview"), icon: "overview", reads: ["service", "node", "key"], load: () => import("./overview/Overview.svelte") },
+  { id: "services", title: t("services"), icon: "services", reads: ["service", "node"], load: () => import("./services/Services.svelte") },
+  { id: "nodes", title: t("nodes"), icon: "nodes", reads: ["node"], load: () => import("./nodes/Nodes.svelte") },
+  { id: "kv", title: t("kv"), icon: "kv", reads: ["key"], load: () => import("./kv/KeyValue.svelte") },
+  { id: "sessions", title: t("sessions"), icon: "sessions", reads: ["session"], load: () => import("./sessions/Sessions.svelte") },
   { id: "cluster", title: t("cluster"), icon: "cluster", load: () => import("./cluster/Cluster.svelte") },
-  { id: "events", title: t("events"), icon: "events", load: () => import("./events/Events.svelte") },
+  { id: "events", title: t("events"), icon: "events", reads: ["event"], load: () => import("./events/Events.svelte") },
   { id: "plugins", title: t("plugins"), icon: "plugins", load: () => import("./plugins/Plugins.svelte") },
+  { id: "access", title: t("access"), icon: "shield", load: () => import("./access/Access.svelte") },
 ];
+
+export const pages = (): Page[] => all().filter(({ id }) => id !== "access" || agent.accessControl !== "off");

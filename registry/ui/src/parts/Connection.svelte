@@ -4,8 +4,8 @@
 
   /** One word about how current the page is; `Outage` has the sentence if it is not. */
   const t = words(
-    { idle: "", connecting: "Connecting", live: "Live", stalled: "Not current", lost: "Offline", refused: "Not current" },
-    { idle: "", connecting: "连接中", live: "实时", stalled: "非最新", lost: "离线", refused: "非最新" },
+    { idle: "", denied: "", connecting: "Connecting", live: "Live", stalled: "Not current", lost: "Offline", refused: "Not current" },
+    { idle: "", denied: "", connecting: "连接中", live: "实时", stalled: "非最新", lost: "离线", refused: "非最新" },
   );
 
   const text = $derived(t(connection.condition satisfies Condition));

@@ -4,7 +4,8 @@
   import { agent } from "../lib/agent.svelte";
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
-  import { PAGES, type Page } from "../pages";
+  import { pages, type Page } from "../pages";
+  import Account from "./access/Account.svelte";
   import Connection from "./Connection.svelte";
   import Datacenters from "./Datacenters.svelte";
   import Icon from "./Icon.svelte";
@@ -69,13 +70,14 @@
       </button>
     </div>
     <nav aria-label={t("menu")}>
-      {#each PAGES as each (each.id)}
+      {#each pages() as each (each.id)}
         <a href={router.to(each.id)} aria-current={each.id === page?.id ? "page" : undefined}>
           <Icon name={each.icon} />{each.title}
         </a>
       {/each}
     </nav>
     <div class="foot">
+      {#if agent.accessControl !== "off"}<Account />{/if}
       <Preferences />
       <small class="faint cut">{agent.node && t("on", { node: agent.node })}</small>
     </div>
@@ -118,7 +120,7 @@
   nav a { display: flex; align-items: center; gap: 0.65rem; padding: 0.42rem 0.6rem; border-radius: 7px; color: var(--faint); font-weight: 550; }
   nav a:hover { background: var(--hover); color: var(--text); text-decoration: none; }
   nav a[aria-current] { background: var(--accent-bg); color: var(--accent); }
-  .foot { margin-top: auto; display: grid; gap: 0.6rem; padding: 0 0.3rem; }
+  .foot { margin-top: auto; display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.6rem; padding: 0 0.3rem; }
   .main { min-width: 0; }
   header {
     position: sticky; top: 0; z-index: 20; display: flex; align-items: center; gap: 0.75rem;

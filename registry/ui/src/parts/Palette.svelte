@@ -5,7 +5,7 @@
   import { favourites, recent } from "../lib/favourites.svelte";
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
-  import { PAGES } from "../pages";
+  import { pages } from "../pages";
   import Icon, { type IconName } from "./Icon.svelte";
 
   let { open = $bindable(false) }: { open?: boolean } = $props();
@@ -116,7 +116,7 @@
       { title: t("services"), entries: wanted ? named(services, "services", "services", wanted) : [] },
       { title: t("keys"), entries: keys.map(found) },
       { title: t("nodes"), entries: wanted ? named(nodes, "nodes", "nodes", wanted) : [] },
-      { title: t("pages"), entries: PAGES.filter(fits).map((each) => ({ id: `page:${each.id}`, title: each.title, icon: each.icon, run: open_(router.to(each.id)) })) },
+      { title: t("pages"), entries: pages().filter(fits).map((each) => ({ id: `page:${each.id}`, title: each.title, icon: each.icon, run: open_(router.to(each.id)) })) },
     ];
     return all.filter((group) => group.entries.length);
   });

@@ -2,6 +2,7 @@
   import { address, get } from "../lib/api";
   import { theme } from "../lib/theme";
   import { words } from "../lib/words";
+  import PanelFrame from "./PanelFrame.svelte";
 
   /** What plugins show on a page, each in a frame that may do nothing. */
   const { page, subject = "", plugin, without }: {
@@ -41,7 +42,7 @@
           <h2>{panel.Title}</h2>
           {#if !plugin}<span class="faint small push">{t("by", { plugin: panel.Plugin })}</span>{/if}
         </header>
-        <iframe src={address(panel.Path, { subject: subject || undefined, theme: chosen })} title={panel.Title} height={panel.HeightPx} sandbox="" loading="lazy" referrerpolicy="no-referrer"></iframe>
+        <PanelFrame url={address(panel.Path, { subject: subject || undefined, theme: chosen })} title={panel.Title} height={panel.HeightPx} />
       </section>
     {/each}
   </div>
@@ -50,5 +51,4 @@
 <style>
   .panels { display: grid; gap: 1rem; grid-template-columns: repeat(auto-fit, minmax(min(100%, 22rem), 1fr)); }
   section { overflow: hidden; }
-  iframe { display: block; width: 100%; border: 0; }
 </style>

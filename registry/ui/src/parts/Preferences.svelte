@@ -1,25 +1,16 @@
 <script lang="ts">
-  import { agent } from "../lib/agent.svelte";
-  import { token } from "../lib/api";
   import { show, theme, type Theme } from "../lib/theme";
   import { choose, language, words } from "../lib/words";
-  import Dialog from "./Dialog.svelte";
   import Icon, { type IconName } from "./Icon.svelte";
-  import Token from "./Token.svelte";
 
   const t = words(
-    { colours: "Colours", system: "As the system", light: "Light", dark: "Dark", language: "中文", token: "Access token" },
-    { colours: "颜色", system: "跟随系统", light: "浅色", dark: "深色", language: "English", token: "访问令牌" },
+    { colours: "Colours", system: "As the system", light: "Light", dark: "Dark", language: "中文" },
+    { colours: "颜色", system: "跟随系统", light: "浅色", dark: "深色", language: "English" },
   );
 
   const THEMES: [Theme, IconName][] = [["system", "screen"], ["light", "sun"], ["dark", "moon"]];
-  let asksToken = $state(false);
 </script>
 
-{#if agent.wantsToken || token.get()}
-  <button class="button" onclick={() => (asksToken = true)}><Icon name="kv" size={16} />{t("token")}</button>
-  <Dialog bind:open={asksToken} title={t("token")}><Token /></Dialog>
-{/if}
 <div class="row">
   <div class="themes" role="group" aria-label={t("colours")}>
     {#each THEMES as [name, icon] (name)}

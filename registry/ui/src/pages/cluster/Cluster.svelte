@@ -3,9 +3,11 @@
   import { get } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
   import { router } from "../../lib/router.svelte";
+  import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
   import type { Member } from "./member";
   import Members from "./Members.svelte";
+  import Plot from "./Plot.svelte";
   import Servers from "./Servers.svelte";
   import { lags, rates, type Cluster, type Look } from "./servers";
   import { t } from "./words";
@@ -29,26 +31,24 @@
   const cluster = $derived(looks.value?.at(-1)?.cluster);
   const followers = $derived(cluster?.Servers.filter((server) => !server.Leader) ?? []);
   const times = $derived((looks.value ?? []).map((look) => look.atS));
-  const plot = import("./Plot.svelte");
 </script>
 
 <div class="head"><h1>{t("title")}</h1></div>
 <div class="stack">
+  <Denied />
   {#if cluster}
     {#if !cluster.Leader}<Notice kind="bad" title={t("noLeader")}>{t("noLeaderAbout")}</Notice>{/if}
     <Servers {cluster} />
-    {#await plot then { default: Plot }}
-      <div class="columns">
-        {#if followers.length}
-          <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(looks.value ?? [], server.ID) }))} />
-        {/if}
-        <Plot title={t("ratePlot")} {times} lines={[{ name: "", values: rates(looks.value ?? []) }]} />
-      </div>
-    {/await}
+    <div class="columns">
+      {#if followers.length}
+        <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(looks.value ?? [], server.ID) }))} />
+      {/if}
+      <Plot title={t("ratePlot")} {times} lines={[{ name: "", values: rates(looks.value ?? []) }]} />
+    </div>
   {/if}
   {#if !isHome}
     <Notice kind="warn" title={t("members")}>{t("membersElsewhere", { datacenter: router.place.datacenter })}</Notice>
-  {:else if members.value}
+  {:else if members.value?.length}
     <Members members={members.value} onChange={async () => void (members.value = await askMembers())} />
   {/if}
 </div>

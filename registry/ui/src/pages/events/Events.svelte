@@ -3,6 +3,7 @@
   import { request } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
   import { router } from "../../lib/router.svelte";
+  import Denied from "../../parts/access/Denied.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
   import EventRow from "./EventRow.svelte";
@@ -44,11 +45,12 @@
 
 <div class="head">
   <h1>{t("title")}</h1>
-  <span class="faint cut">{t("about", { node: agent.node })}</span>
+  <span class="faint cut">{agent.node && t("about", { node: agent.node })}</span>
   <input class="push" type="search" placeholder={t("search")} aria-label={t("search")} value={text} oninput={(event) => router.filter("filter", event.currentTarget.value)} />
   <button class="button main" onclick={() => (isFiring = true)}><Icon name="events" size={16} />{t("fire")}</button>
 </div>
 <div class="stack">
+  <Denied />
   {#if router.place.datacenter !== agent.datacenter}
     <Notice kind="warn" title={t("elsewhere", { datacenter: agent.datacenter })} />
   {/if}

@@ -34,6 +34,9 @@
       failed: "It could not go on",
       refused: "Somebody else has written these keys meanwhile, so they were left as they are",
       kept: "These originals are still there, because somebody has changed them meanwhile or holds their lock",
+      skipped: "Skipped",
+      secrets: "{n} {n|secret is|secrets are} skipped",
+      secretsAbout: "A secret is not copied or moved without its value, and an existing secret is not overwritten.",
     },
     {
       new: "新增",
@@ -50,10 +53,13 @@
       failed: "无法继续",
       refused: "其他人在此期间写入了这些键，因此保持原样",
       kept: "这些原键仍然存在，因为它们在此期间被更改或被锁定",
+      skipped: "跳过",
+      secrets: "将跳过 {n} 个机密",
+      secretsAbout: "无法获得值的机密不会被复制或移动，已有的机密也不会被覆盖。",
     },
   );
 
-  const KINDS: readonly Kind[] = ["changed", "new", "same"];
+  const KINDS: readonly Kind[] = ["changed", "skipped", "new", "same"];
   const SHOWN_MAX = 100;
 
   let overwrites = $state(false);
@@ -61,6 +67,7 @@
 
   const groups = $derived(KINDS.map((kind) => ({ kind, list: changes.filter((each) => kindOf(each) === kind) })));
   const overwritten = $derived(groups[0]!.list.length);
+  const skipped = $derived(groups[1]!.list.length);
   const shown = $derived(groups.flatMap(({ kind, list }) => list.map(({ key }) => ({ kind, key }))));
 
   async function run(): Promise<void> {
@@ -71,11 +78,12 @@
     if (current.isFinished && !current.refused.length && !current.kept.length) finished?.();
   }
 
-  if (untrack(() => !isAsked && !overwritten)) void run();
+  if (untrack(() => !isAsked && !overwritten && !skipped)) void run();
   onDestroy(() => job?.stop());
 </script>
 
 <div class="stack">
+  {#if skipped}<Notice kind="warn" icon="sessions" title={t("secrets", { n: skipped })}>{t("secretsAbout")}</Notice>{/if}
   {#if !job}
     <p class="row">
       {#each groups as { kind, list } (kind)}{#if list.length}<span class={["badge", kind]}>{t(kind)} {list.length}</span>{/if}{/each}
@@ -87,7 +95,7 @@
     {#if overwritten}
       <label class="row"><input type="checkbox" bind:checked={overwrites} />{t("overwrite", { n: overwritten })}</label>
     {/if}
-    <button class="button main" disabled={!changes.length} onclick={run}>{action}</button>
+    <button class="button main" disabled={changes.length === skipped} onclick={run}>{action}</button>
   {:else}
     {#if job.total}
       <div class="row">
@@ -98,7 +106,7 @@
       </div>
     {/if}
     {#if job.failure}<Notice kind="bad" title={t("failed")}>{job.failure}</Notice>
-    {:else if !job.isRunning}<p role="status">{t(!job.isFinished ? "stopped" : job.total ? "finished" : "nothing")}</p>{/if}
+    {:else if !job.isRunning}<p role="status">{t(!job.isFinished ? "stopped" : job.total || skipped ? "finished" : "nothing")}</p>{/if}
     {#each [{ title: t("refused"), keys: job.refused }, { title: t("kept"), keys: job.kept }] as { title, keys } (title)}
       {#if keys.length}<Notice kind="warn" {title}>{#each keys as key (key)}<code>{key}</code>{/each}</Notice>{/if}
     {/each}

@@ -12,7 +12,8 @@
     authors,
     onEdit,
     onProblem,
-  }: { text: string; format: Format; label: string } & Pick<Options, "authors" | "onEdit" | "onProblem"> = $props();
+    takesFocus = true,
+  }: { text: string; format: Format; label: string } & Pick<Options, "authors" | "onEdit" | "onProblem" | "takesFocus"> = $props();
 
   const t = words(
     { failed: "The editor could not be loaded. Reload the page; drafts are kept." },
@@ -32,7 +33,7 @@
     import("./code/editor").then(
       ({ Editor }) => {
         if (isGone) return;
-        editor = new Editor(host, untrack(() => ({ text, label, authors, onEdit, onProblem, format: wanted })));
+        editor = new Editor(host, untrack(() => ({ text, label, authors, onEdit, onProblem, takesFocus, format: wanted })));
       },
       () => (hasFailed = true),
     );

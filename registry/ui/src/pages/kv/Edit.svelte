@@ -1,6 +1,7 @@
 <script lang="ts">
   import { onDestroy, untrack } from "svelte";
   import { offer } from "../../lib/actions.svelte";
+  import { agent } from "../../lib/agent.svelte";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
@@ -14,6 +15,7 @@
   import Review from "./Review.svelte";
   import type { Entry } from "./store";
   import { bytesOf, FORMATS, formatOf, textOf, type Format } from "./value";
+  import { t } from "./words";
 
   /** Writes a text. Each keystroke is kept as a draft until it is saved or discarded. */
   const { name, entry, reload }: { name: string; entry: Entry | null; reload: () => Promise<void> } = $props();
@@ -35,6 +37,8 @@
       full: "The browser has no room for the draft: save before you leave this page.",
       line: "Line {line}: {message}",
       keys: "Ctrl S reviews the change. Escape, then Tab leaves the editor.",
+      reveal: "Start from the saved value",
+      replaces: "The saved secret is not shown. Your text replaces it, and no draft is kept.",
     },
     {
       new: "新建键",
@@ -52,40 +56,51 @@
       full: "浏览器没有空间保存草稿，请在离开此页面前保存。",
       line: "第 {line} 行：{message}",
       keys: "Ctrl S 检查更改。按 Escape 再按 Tab 离开编辑器。",
+      reveal: "载入已保存的值",
+      replaces: "已保存的机密不会显示。您输入的文本将替换它，且不保留草稿。",
     },
   );
 
   const DRAFT_PAUSE_MS = 300;
 
   const present = untrack(() => entry);
-  const presentText = textOf(bytesOf(present?.Value ?? null)) ?? "";
+  const savedText = textOf(bytesOf(present?.Value ?? null)) ?? "";
+  const firstText = present?.Secret ? "" : savedText;
   const presentFlags = String(present?.Flags ?? 0);
   const place = untrack(() => new DraftPlace(name));
   const draft = place.read();
   const base = draft?.base ?? present?.ModifyIndex ?? 0;
 
-  let text = $state(draft?.text ?? presentText);
+  let text = $state(draft?.text ?? firstText);
   let flags = $state(draft?.flags ?? presentFlags);
   let format = $state<Format>(untrack(() => formatOf(name, text)));
   let problem = $state.raw<Told>(null);
   let isReviewed = $state(false);
   let isFull = $state(false);
+  let isRevealed = $state(false);
+  let wantsSecret = $state(present?.Secret ?? false);
   let isDone = false;
   let code = $state<Code>();
 
-  const differs = (): boolean => text !== presentText || flags !== presentFlags;
+  // Another user may make the key a secret while it is being edited.
+  $effect(() => {
+    if (entry?.Secret) wantsSecret = true;
+  });
+
+  const differs = (): boolean =>
+    text !== (isRevealed ? savedText : firstText) || flags !== presentFlags || wantsSecret !== !!present?.Secret;
   const isChanged = $derived(differs());
   const isBehind = $derived((entry?.ModifyIndex ?? 0) !== base);
 
   function keep(): void {
     if (isDone) return;
     // Called at the end of the component too, when its derived values are no longer followed.
-    if (differs()) isFull = !place.keep({ text, flags, base, time: Date.now() });
+    if (differs() && !wantsSecret) isFull = !place.keep({ text, flags, base, time: Date.now() });
     else place.drop();
   }
 
   $effect(() => {
-    void [text, flags];
+    void [text, flags, wantsSecret];
     const timer = setTimeout(keep, DRAFT_PAUSE_MS);
     return () => clearTimeout(timer);
   });
@@ -99,6 +114,11 @@
     isDone = true;
     place.drop();
     leave();
+  }
+
+  function reveal(): void {
+    isRevealed = true;
+    text = savedText;
   }
 
   function tidy(): void {
@@ -133,6 +153,11 @@
 {#if isBehind}
   <Notice kind="warn" title={own(entry ? "changed" : "gone")}>{own("changedAbout")}</Notice>
 {/if}
+{#if present?.Secret && !isRevealed}
+  <Notice kind="warn" icon="sessions" title={own("replaces")}>
+    {#if savedText && !text}<button class="button" onclick={reveal}>{own("reveal")}</button>{/if}
+  </Notice>
+{/if}
 {#if isFull}<Notice kind="warn" title={own("full")} />{/if}
 <section class="card">
   <header>
@@ -141,6 +166,9 @@
     </select>
     {#if format === "json"}<button class="button" disabled={!!problem || !text.trim()} onclick={tidy}>{own("tidy")}</button>{/if}
     <label class="faint">{own("flags")} <input inputmode="numeric" pattern="\d+" bind:value={flags} /></label>
+    {#if agent.accessControl !== "off"}
+      <label class="choice"><input type="checkbox" disabled={entry?.Secret} bind:checked={wantsSecret} />{t("secret")}</label>
+    {/if}
     <span class="row push">
       {#if isChanged}<button class="button bare" onclick={finish}>{own("discard")}</button>
       {:else}<button class="button bare" onclick={leave}>{own("back")}</button>{/if}
@@ -156,14 +184,14 @@
 </section>
 
 {#if isReviewed}
-  <Review {name} {entry} {base} {flags} {format} {problem} {reload} bind:text close={() => (isReviewed = false)} {finish} />
+  <Review {name} {entry} {base} {flags} {format} {problem} {reload} secret={wantsSecret} {isRevealed} bind:text close={() => (isReviewed = false)} {finish} />
 {/if}
 
 <style>
   .top { display: grid; gap: 0.35rem; }
   section { min-width: 0; }
   header { position: sticky; top: 3.4rem; z-index: 5; background: var(--card); border-radius: var(--radius) var(--radius) 0 0; }
-  input { width: 5.5rem; }
+  [inputmode] { width: 5.5rem; }
   footer { border-top: 1px solid var(--line); padding: 0.5rem 1rem; }
   .problem { display: flex; gap: 0.4rem; align-items: center; padding: 0; border: 0; background: none; color: var(--bad); text-align: left; cursor: pointer; }
   .problem:hover { text-decoration: underline; }

@@ -1,12 +1,11 @@
 <script lang="ts">
-  import { untrack } from "svelte";
   import { path, request } from "../../lib/api";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Code from "./Code.svelte";
   import { lastPart } from "./names";
-  import { setting } from "./plugins.svelte";
+  import { settingsOf } from "./plugins";
   import { namesIn } from "./store";
 
   /** What an application gets after all layers were merged, as the plugin `appconfig` tells it. */
@@ -37,23 +36,27 @@
 
   const FORMATS = { yaml: "YAML", json: "JSON", env: "Shell", properties: "Java" } as const;
 
-  const prefix = setting("appconfig", "prefix", "config/");
-  const shared = setting("appconfig", "shared", "_shared");
+  const DEFAULTS = { prefix: "config/", shared: "_shared" };
+
+  let prefix = $state(DEFAULTS.prefix);
   const foldersIn = async (place: string) =>
     (await namesIn(place)).filter((name) => name.endsWith("/")).map((name) => lastPart(name).slice(0, -1));
 
-  /** That of the folder from which this was opened comes first. */
-  let app = $state(untrack(() => (folder.startsWith(prefix) ? folder.slice(prefix.length).split("/")[0]! : "")));
+  let app = $state("");
   let profile = $state("");
   let format = $state<keyof typeof FORMATS>("yaml");
   let apps = $state.raw<string[]>();
   let text = $state("");
   let problem = $state("");
 
-  foldersIn(prefix).then((found) => {
-    apps = found.filter((name) => name !== shared);
-    if (!apps.includes(app)) app = apps[0] ?? "";
-  }, tell);
+  async function loadApps(): Promise<void> {
+    const settings = await settingsOf("appconfig", DEFAULTS);
+    prefix = settings.prefix;
+    apps = (await foldersIn(prefix)).filter((name) => name !== settings.shared);
+    app = apps.find((name) => folder.startsWith(`${prefix}${name}/`)) ?? apps[0] ?? "";
+  }
+
+  loadApps().catch(tell);
 
   const profiles = $derived(app ? foldersIn(`${prefix}${app}/profile/`) : Promise.resolve([]));
 

@@ -7,7 +7,7 @@
   import Ago from "../../parts/Ago.svelte";
   import Icon from "../../parts/Icon.svelte";
   import { authorOf, versionsOf, type Version } from "./history";
-  import { has } from "./plugins.svelte";
+  import { has } from "./plugins";
   import type { Entry } from "./store";
 
   /** What is known of a key beside its value. */
@@ -68,7 +68,7 @@
   {#if entry.CreateIndex !== entry.ModifyIndex && changedAt(entry.CreateIndex)}
     <div><dt>{t("created")}</dt><dd title={t("index", { index: entry.CreateIndex })}><Ago index={entry.CreateIndex} /></dd></div>
   {/if}
-  <div><dt>{t("size")}</dt><dd>{bytes(size)}</dd></div>
+  {#if !entry.Secret}<div><dt>{t("size")}</dt><dd>{bytes(size)}</dd></div>{/if}
   {#if entry.Flags}<div><dt>{t("flags")}</dt><dd>{entry.Flags}</dd></div>{/if}
   {#if entry.Session}
     <div>

@@ -31,6 +31,7 @@
       differs: "What differs",
       binary: "This version is no text",
       failed: "The history could not be loaded",
+      secret: "The history keeps no secret values",
     },
     {
       title: "历史",
@@ -46,6 +47,7 @@
       differs: "差异",
       binary: "此版本不是文本",
       failed: "无法加载历史",
+      secret: "历史中不保存机密的值",
     },
   );
 
@@ -106,11 +108,12 @@
             {#each versions as each (each.Index)}{#if each !== version}<option value={each.Index}>{nameOf(each)}</option>{/if}{/each}
           </select>
         </label>
-        {#if version.Index !== index && !version.Deleted}
+        {#if version.Index !== index && !version.Deleted && !version.Secret}
           <button class="button push" onclick={() => (isAsking = true)}>{own("restore")}</button>
         {/if}
       </header>
-      {#if before === null || after === null}<p class="faint">{own("binary")}</p>
+      {#if version.Secret || compared?.Secret}<p class="faint">{own("secret")}</p>
+      {:else if before === null || after === null}<p class="faint">{own("binary")}</p>
       {:else if before === after}<p class="faint">{own("same")}</p>
       {:else}<Difference {before} {after} format={formatOf(name, after)} label={own("differs")} />{/if}
     </div>

@@ -1,7 +1,9 @@
 <script lang="ts">
   import { onDestroy } from "svelte";
+  import { isDenied } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
+  import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { DraftPlace } from "./drafts";
   import Edit from "./Edit.svelte";
@@ -10,7 +12,7 @@
   import { lastPart } from "./names";
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
-  import { has } from "./plugins.svelte";
+  import { has } from "./plugins";
   import Reading from "./Reading.svelte";
   import { read, type Entry } from "./store";
   import { bytesOf, textOf } from "./value";
@@ -43,6 +45,7 @@
   /** As the user knows it: before others have changed it. */
   let seen = $state.raw<Entry>();
   let problem = $state("");
+  let denial = $state("");
   const isText = $derived(!entry || textOf(bytesOf(entry.Value)) !== null);
   const isEditing = $derived(router.place.query.has("edit"));
 
@@ -57,11 +60,12 @@
       if (!found && !isEditing && name.endsWith(EDIT)) {
         return router.go(placeOf(name.slice(0, -EDIT.length), { edit: "1" }), { replace: true });
       }
-      if (entry === undefined || found?.ModifyIndex !== entry?.ModifyIndex) entry = found;
+      if (entry === undefined || found?.ModifyIndex !== entry?.ModifyIndex || found?.Value !== entry?.Value) entry = found;
       if (isOwn || !seen) seen = found ?? undefined;
-      problem = "";
+      problem = denial = "";
     } catch (failure) {
-      problem = failure instanceof Error ? failure.message : String(failure);
+      if (isDenied(failure)) [denial, entry, seen] = [failure.message, undefined, undefined];
+      else problem = failure instanceof Error ? failure.message : String(failure);
     }
   }
 
@@ -73,7 +77,10 @@
   const edit = () => router.go(placeOf(name, { edit: "1" }));
 </script>
 
-{#if problem}
+{#if denial}
+  <div><Path {name} /><h1>{lastPart(name)}</h1></div>
+  <Denied reason={denial} />
+{:else if problem}
   <Notice kind="bad" title={t("failed")}>{problem}</Notice>
 {/if}
 {#if entry !== undefined}

@@ -43,6 +43,7 @@
   const place = untrack(() => new DraftPlace(entry.Key));
   let draft = $state.raw(place.read());
   let isShown = $state(false);
+  const isSecret = $derived(seen.Secret || entry.Secret);
   const textIn = (each: Entry) => textOf(bytesOf(each.Value)) ?? "";
 
   function drop(): void {
@@ -62,11 +63,11 @@
 {#if seen.ModifyIndex !== entry.ModifyIndex}
   <Notice kind="warn" icon="history" title={t("changed")}>
     <div class="row">
-      <button class="button" aria-expanded={isShown} onclick={() => (isShown = !isShown)}>{t(isShown ? "hide" : "show")}</button>
+      {#if !isSecret}<button class="button" aria-expanded={isShown} onclick={() => (isShown = !isShown)}>{t(isShown ? "hide" : "show")}</button>{/if}
       <button class="button bare" onclick={take}>{t("take")}</button>
     </div>
   </Notice>
-  {#if isShown}
+  {#if isShown && !isSecret}
     <div class="card">
       <Difference before={textIn(seen)} after={textIn(entry)} format={formatOf(entry.Key, textIn(entry))} label={t("label")} />
     </div>

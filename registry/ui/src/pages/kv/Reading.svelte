@@ -1,5 +1,6 @@
 <script lang="ts">
   import { offer, type Action } from "../../lib/actions.svelte";
+  import { copy } from "../../lib/clipboard";
   import { router } from "../../lib/router.svelte";
   import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
@@ -12,8 +13,9 @@
   import { lastPart } from "./names";
   import News from "./News.svelte";
   import Path from "./Path.svelte";
-  import { has } from "./plugins.svelte";
+  import { has } from "./plugins";
   import Replace from "./Replace.svelte";
+  import Secret from "./Secret.svelte";
   import type { Entry } from "./store";
   import Transfer from "./Transfer.svelte";
   import { bytesOf, download, textOf } from "./value";
@@ -56,15 +58,16 @@
   let dialog = $state<"" | "copy" | "move" | "delete" | "replace">("");
   const value = $derived(bytesOf(entry.Value));
   const text = $derived(textOf(value));
+  const isHidden = $derived(entry.Secret && !entry.Value);
   const isPast = $derived(has("history") && router.place.query.has("history"));
 
   const save = () => download(lastPart(entry.Key), value);
-  const copyValue = () => attempt(() => navigator.clipboard.writeText(text ?? ""), own("copied"));
+  const copyValue = () => attempt(() => copy(text ?? ""), own("copied"));
   const showHistory = () => router.filter("history", isPast ? "" : "1");
 
   const actions = $derived<Action[]>([
-    ...(text === null ? [] : [{ title: own("copyValue"), icon: "copy", run: copyValue } satisfies Action]),
-    { title: own("download"), icon: "download", run: save },
+    ...(text === null || isHidden ? [] : [{ title: own("copyValue"), icon: "copy", run: copyValue } satisfies Action]),
+    ...(entry.Secret ? [] : [{ title: own("download"), icon: "download", run: save } satisfies Action]),
     { title: own("upload"), icon: "upload", run: () => (dialog = "replace") },
     { title: t("delete"), icon: "trash", run: () => (dialog = "delete") },
   ]);
@@ -95,7 +98,9 @@
 </div>
 <Facts {entry} size={value.length} />
 <News {seen} {entry} {edit} {take} />
-{#if isPast}<History name={entry.Key} index={entry.ModifyIndex} />{:else}<Value {entry} {value} {text} />{/if}
+{#if isPast}<History name={entry.Key} index={entry.ModifyIndex} />
+{:else if entry.Secret}{#key entry}<Secret {entry} {value} {text} />{/key}
+{:else}<Value {entry} {value} {text} />{/if}
 <Panels page="key" subject={entry.Key} without="history" />
 
 {#if dialog === "copy" || dialog === "move"}<Transfer name={entry.Key} isMove={dialog === "move"} close={() => (dialog = "")} />{/if}

@@ -1,9 +1,10 @@
 <script lang="ts">
+  import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import { blame } from "./blame";
   import Code from "./Code.svelte";
   import Hex from "./Hex.svelte";
-  import { has } from "./plugins.svelte";
+  import { has } from "./plugins";
   import type { Entry } from "./store";
   import { FORMATS, formatOf, type Format } from "./value";
 
@@ -23,7 +24,8 @@
   $effect(() => {
     if (!showsAuthors || text === null) return void (authors = undefined);
     const index = entry.ModifyIndex;
-    void blame(entry.Key, index).then((names) => {
+    void attempt(async () => {
+      const names = await blame(entry.Key, index);
       if (index === entry.ModifyIndex) authors = names;
     });
   });

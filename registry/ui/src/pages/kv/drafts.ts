@@ -1,5 +1,6 @@
 /** Texts that were not saved yet. They survive a reload of the page. */
 
+import { identity } from "../../lib/access/identity.svelte";
 import { router } from "../../lib/router.svelte";
 
 export interface Draft {
@@ -15,20 +16,21 @@ const prefix = (): string => `registry.draft.${router.place.datacenter}/`;
 /** The draft of one key. It stays with that key, whatever page is open when it is kept. */
 export class DraftPlace {
   readonly #name: string;
+  readonly #store = identity().store(sessionStorage);
 
   constructor(key: string) {
     this.#name = prefix() + key;
   }
 
   read(): Draft | null {
-    const text = sessionStorage.getItem(this.#name);
-    return text === null ? null : (JSON.parse(text) as Draft);
+    const text = this.#store.get(this.#name);
+    return text === undefined ? null : (JSON.parse(text) as Draft);
   }
 
   /** Returns whether the browser had room for it. */
   keep(draft: Draft): boolean {
     try {
-      sessionStorage.setItem(this.#name, JSON.stringify(draft));
+      this.#store.set(this.#name, JSON.stringify(draft));
       return true;
     } catch {
       return false;
@@ -36,12 +38,12 @@ export class DraftPlace {
   }
 
   drop(): void {
-    sessionStorage.removeItem(this.#name);
+    this.#store.delete(this.#name);
   }
 }
 
 export function draftsBelow(folder: string): string[] {
   const start = prefix() + folder;
-  const names = Object.keys(sessionStorage).filter((name) => name.startsWith(start));
+  const names = [...identity().store(sessionStorage).keys()].filter((name) => name.startsWith(start));
   return names.map((name) => name.slice(prefix().length)).sort();
 }

@@ -7,6 +7,8 @@ export interface Version {
   /** Null if it is not known. */
   Time: string | null;
   Deleted: boolean;
+  /** The history keeps no secret values. */
+  Secret?: boolean;
   Value: string | null;
   /** Who wrote it: the name that was given to an auth method, and the address. */
   Identity: string;

@@ -7,6 +7,7 @@ interface Exported {
   key: string;
   value?: string | null;
   flags?: number;
+  secret?: boolean;
 }
 
 /** What `registry kv export` writes: its names are whole ones. */
@@ -19,7 +20,7 @@ export const isExport = (content: unknown): content is Exported[] =>
  */
 export function keysOf(content: unknown, below: string): Wanted[] | null {
   if (isExport(content)) {
-    return content.map(({ key, value, flags }) => ({ key: below + key, value: value ?? "", flags: flags ?? 0 }));
+    return content.map(({ key, value, flags, secret }) => ({ key: below + key, value: value ?? "", flags: flags ?? 0, secret }));
   }
   if (typeof content !== "object" || content === null || Array.isArray(content)) return null;
   return Object.entries(content).flatMap(([name, value]) => {

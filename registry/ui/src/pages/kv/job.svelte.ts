@@ -29,8 +29,9 @@ export class Job {
     changes: readonly Change[],
     readonly reason: string,
   ) {
-    this.#toWrite = changes.filter((each) => kindOf(each) !== "same");
-    this.#toDelete = changes.filter((each) => each.source);
+    const allowed = changes.filter((each) => kindOf(each) !== "skipped");
+    this.#toWrite = allowed.filter((each) => kindOf(each) !== "same");
+    this.#toDelete = allowed.filter((each) => each.source);
     this.total = this.#toWrite.length + this.#toDelete.length;
   }
 
@@ -55,17 +56,21 @@ export class Job {
 
   async #write(changes: Change[]): Promise<void> {
     const [first] = changes;
+    let accepted: Change[] = [];
     if (first && first.value.length > CHARACTERS_MAX) {
       const cas = first.present?.ModifyIndex ?? 0;
-      await write(first.key, bytesOf(first.value), { cas, flags: first.flags, reason: this.reason });
+      const options = { cas, flags: first.flags, secret: first.secret, reason: this.reason };
+      if (await write(first.key, bytesOf(first.value), options)) accepted = [first];
     } else {
-      await this.#transact(changes, ({ key, value, flags, present }) => ({
-        Verb: "cas", Key: key, Value: value, Flags: flags, Index: present?.ModifyIndex ?? 0,
+      accepted = await this.#transact(changes, ({ key, value, flags, secret, present }) => ({
+        Verb: "cas", Key: key, Value: value, Flags: flags, Secret: secret, Index: present?.ModifyIndex ?? 0,
       }));
     }
     // Says it also if an answer was lost, and the work is now done again.
     const found = await readAll(changes.map(({ key }) => key));
-    const missed = new Set(changes.filter((each) => !isWritten(each, found.get(each.key))));
+    const isStored = (change: Change, entry = found.get(change.key)) =>
+      entry?.Secret && !entry.Value ? accepted.includes(change) : isWritten(change, entry);
+    const missed = new Set(changes.filter((each) => !isStored(each)));
     this.refused.push(...[...missed].map(({ key }) => key));
     const left = this.#toDelete.filter((each) => !missed.has(each));
     this.done += changes.length + this.#toDelete.length - left.length;
@@ -85,12 +90,13 @@ export class Job {
   }
 
   /** Carries out what fits; the rest is found out by looking. */
-  async #transact(changes: Change[], operation: (change: Change) => Operation): Promise<void> {
+  async #transact(changes: Change[], operation: (change: Change) => Operation): Promise<Change[]> {
     for (let rest = changes; rest.length; ) {
       const { refused } = await transact(rest.map(operation), this.reason);
-      if (!refused.length) return;
+      if (!refused.length) return rest;
       rest = rest.filter((_, at) => !refused.includes(at));
     }
+    return [];
   }
 }
 

@@ -14,6 +14,7 @@ export function followKeys(): void {
     {
       index: "now",
       onConnect: () => tell(null, true),
+      onReset: () => tell(null, true),
       onChange: (_, key, value) => {
         keys.items.delete(key); // each part of the page keeps what it shows
         tell(key, value !== null);

@@ -1,5 +1,6 @@
 /** Reads and writes keys. */
 
+import { neededText } from "../../lib/access/denials";
 import { ApiError, path, request, type Query } from "../../lib/api";
 import { words } from "../../lib/words";
 
@@ -11,6 +12,8 @@ export interface Entry {
   Flags: number | string;
   /** The session that holds the lock. */
   Session?: string;
+  /** A secret is never empty, so its `Value` is null only if the token may not read it. */
+  Secret?: boolean;
   LockIndex: number;
   CreateIndex: number;
   ModifyIndex: number;
@@ -22,6 +25,7 @@ export interface Operation {
   Value?: string;
   Flags?: number | string;
   Index?: number;
+  Secret?: boolean;
 }
 
 /** The most that one transaction takes. */
@@ -74,9 +78,9 @@ export async function namesIn(folder: string): Promise<string[]> {
 export async function write(
   key: string,
   value: Uint8Array<ArrayBuffer>,
-  { cas, flags = 0, reason = "" }: { cas: number; flags?: number | string; reason?: string },
+  { cas, flags = 0, reason = "", secret = false }: { cas: number; flags?: number | string; reason?: string; secret?: boolean },
 ): Promise<boolean> {
-  const query = { cas, flags, reason: reason || undefined };
+  const query = { cas, flags, secret, reason: reason || undefined };
   const response = await request("PUT", place(key), query, { body: value });
   return (await response.text()).trim() === "true";
 }
@@ -99,7 +103,10 @@ export async function transact(
     return { entries: (Results ?? []).map(({ KV }) => KV), refused: [] };
   } catch (problem) {
     if (!(problem instanceof ApiError) || problem.status !== CONFLICT) throw problem;
-    const { Errors } = JSON.parse(problem.message) as { Errors: { OpIndex: number }[] };
+    const { Errors } = JSON.parse(problem.message) as { Errors: { OpIndex: number; What: string }[] };
+    // A transaction reports a denial as a conflict too.
+    const denied = Errors.find(({ What }) => What.startsWith("Permission denied"));
+    if (denied) throw new Error(neededText({ Resource: "key", Access: "write", Name: operations[denied.OpIndex]!.Key }));
     return { entries: [], refused: Errors.map(({ OpIndex }) => OpIndex) };
   }
 }

@@ -1,6 +1,7 @@
 /** The tree of keys: each folder is loaded when it is opened, and again when something in it changes. */
 
 import { SvelteMap, SvelteSet } from "svelte/reactivity";
+import { isDenied } from "../../lib/api";
 import { above, childIn, isFolder, lastPart, parentOf } from "./names";
 import { namesIn } from "./store";
 
@@ -51,6 +52,7 @@ export class Tree {
       if (names.length || !folder) this.folders.set(folder, new Set(names));
       else this.#forget(folder);
     } catch (problem) {
+      if (isDenied(problem)) this.folders.delete(folder);
       this.problem = String(problem instanceof Error ? problem.message : problem);
     }
   }

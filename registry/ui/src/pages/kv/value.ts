@@ -1,6 +1,6 @@
 /** Values: bytes, which mostly are text in some format. */
 
-export type Format = "json" | "yaml" | "toml" | "plain";
+export type Format = "json" | "yaml" | "toml" | "hcl" | "plain";
 export const FORMATS: readonly Format[] = ["json", "yaml", "toml", "plain"];
 
 const CHUNK = 0x8000;

@@ -14,6 +14,7 @@ export const t = words(
     binary: "binary, {size}",
     gone: "deleted",
     keys: "{n} {n|key|keys}",
+    secret: "Secret",
   },
   {
     title: "键值",
@@ -27,5 +28,6 @@ export const t = words(
     binary: "二进制，{size}",
     gone: "已删除",
     keys: "{n} 个键",
+    secret: "机密",
   },
 );

@@ -4,7 +4,7 @@
   import { t } from "./words";
 
   /** Whether anything is to be done, in one sentence. */
-  const { found, isKnown }: { found: Trouble[]; isKnown: boolean } = $props();
+  const { found, isKnown, isPartial }: { found: Trouble[]; isKnown: boolean; isPartial: boolean } = $props();
 
   const kind = $derived(!isKnown ? "loading" : found.length ? "attention" : "fine");
   const critical = $derived(found.filter((each) => each.tone === "critical").length);
@@ -20,8 +20,8 @@
     <Icon name={kind === "attention" ? "warning" : kind === "fine" ? "check" : "overview"} size={24} />
   </span>
   <div aria-live="polite">
-    <h1>{t(kind, { n: found.length })}</h1>
-    <p class="faint">{kind === "fine" ? t("fineAbout") : about || "\u00a0"}</p>
+    <h1>{t(kind === "fine" && isPartial ? "partial" : kind, { n: found.length })}</h1>
+    <p class="faint">{kind === "fine" ? t(isPartial ? "partialAbout" : "fineAbout") : about || "\u00a0"}</p>
   </div>
 </div>
 

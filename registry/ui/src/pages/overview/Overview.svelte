@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { readable } from "../../lib/access/rights";
   import { agent } from "../../lib/agent.svelte";
   import { router } from "../../lib/router.svelte";
   import Panels from "../../parts/Panels.svelte";
@@ -15,11 +16,12 @@
   /** What is wrong now, and how much there is. */
   const now = new Now();
   const found = $derived(troubles(now));
-  const isEmpty = $derived(now.summary !== null && now.summary.Services <= 1 && !now.summary.Keys);
+  const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));
+  const isEmpty = $derived(!isFiltered && now.summary !== null && now.summary.Services <= 1 && !now.summary.Keys);
 </script>
 
 <div class="stack">
-  <Headline {found} isKnown={now.isReady || found.length > 0} />
+  <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isReady || found.length > 0} />
   {#if now.summary}<Counts summary={now.summary} found={now.isReady ? found : null} />{/if}
   {#if isEmpty && !found.length}
     <div class="card"><Notice icon="services" title={t("firstSteps")}>{t("firstStepsAbout")}</Notice></div>

@@ -2,7 +2,7 @@
 
 import { untrack } from "svelte";
 import { SvelteMap } from "svelte/reactivity";
-import { ApiError, get } from "../../lib/api";
+import { ApiError, get, isDenied } from "../../lib/api";
 import { connection } from "../../lib/connection.svelte";
 import { grouped } from "../../lib/groups";
 import { follow } from "../../lib/stream.svelte";
@@ -63,6 +63,7 @@ export class Now {
   /** The failing checks of each node. */
   readonly failing = new SvelteMap<string, Check[]>();
   isReady = $state(false);
+  areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
   noticed = $state.raw<Noticed | null>(null);
@@ -79,6 +80,7 @@ export class Now {
       {
         index: "now",
         onConnect: () => void this.#load(),
+        onReset: () => void Promise.all([this.#load(), this.#count()]),
         onChange: (topic, name, value) => {
           if (topic === "checks") this.#take(name, (value as Check[] | null) ?? []);
           this.#timer ??= setTimeout(() => void this.#count(), PAUSE_MS);
@@ -124,6 +126,8 @@ export class Now {
     ]);
     if (summary.status === "fulfilled") this.summary = summary.value.value;
     if (noticed.status === "fulfilled") this.noticed = noticed.value.value;
+    this.areServersHidden = servers.status === "rejected" && isDenied(servers.reason);
+    if (this.areServersHidden) this.servers = null;
     if (servers.status === "fulfilled") {
       this.servers = servers.value.value;
       this.outage = "";

@@ -38,6 +38,8 @@ export const t = words(
     firstSteps: "Nothing is registered yet",
     firstStepsAbout:
       "Register a service by a file in the configuration directory, by the command line or by the HTTP API. It appears here at once.",
+    partial: "No problem in sight",
+    partialAbout: "None of the checks that you may read is failing.",
   },
   {
     fine: "一切正常",
@@ -75,5 +77,7 @@ export const t = words(
     noTolerance: "不能再有服务器故障",
     firstSteps: "尚未注册任何内容",
     firstStepsAbout: "可通过配置目录中的文件、命令行或 HTTP API 注册服务，注册后会立即显示在这里。",
+    partial: "未发现问题",
+    partialAbout: "您有权读取的检查均未失败。",
   },
 );

@@ -3,6 +3,7 @@
   import { get } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
   import { collator } from "../../lib/shown";
+  import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { stateOf, type Plugin, type State } from "./plugin";
   import PluginCard from "./PluginCard.svelte";
@@ -22,9 +23,10 @@
 
 <div class="head">
   <h1>{t("title")}</h1>
-  <span class="faint">{t("about", { node: agent.node })}</span>
+  <span class="faint">{agent.node && t("about", { node: agent.node })}</span>
 </div>
 <div class="stack">
+  <Denied />
   {#each plugins.value ?? [] as plugin (plugin.Name)}
     <PluginCard {plugin} />
   {:else}

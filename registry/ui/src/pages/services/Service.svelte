@@ -10,6 +10,7 @@
   import { collator } from "../../lib/shown";
   import { follow } from "../../lib/stream.svelte";
   import { attempt } from "../../lib/toasts.svelte";
+  import Denied from "../../parts/access/Denied.svelte";
   import Kind from "../../parts/catalog/Kind.svelte";
   import Repair from "../../parts/catalog/Repair.svelte";
   import { actionsFor, type Task } from "../../parts/catalog/repair";
@@ -83,6 +84,7 @@
   <Reach service={name} />
 </div>
 <div class="stack">
+  <Denied />
   {#if rows.length}
     <HealthBar healths={rows.map((row) => row.health)} />
     <div class="row">

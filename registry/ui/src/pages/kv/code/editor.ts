@@ -13,6 +13,7 @@ import {
 import { tags } from "@lezer/highlight";
 import { language } from "../../../lib/words";
 import { lineEndOf, type Format } from "../value";
+import { hcl } from "./hcl";
 import { json } from "./json";
 import { looks } from "./looks";
 import { findMistakes, type Told } from "./mistakes";
@@ -27,12 +28,14 @@ export interface Options {
   onProblem?: (problem: Told) => void;
   /** Who wrote each line. */
   authors?: readonly string[];
+  takesFocus?: boolean;
 }
 
 const LANGUAGES: Record<Format, Extension> = {
   json: StreamLanguage.define(json),
   yaml: StreamLanguage.define({ ...yaml, tokenTable: { atom: tags.propertyName } }),
   toml: StreamLanguage.define(toml),
+  hcl: StreamLanguage.define(hcl),
   plain: [],
 };
 
@@ -118,7 +121,7 @@ export class Editor {
     const extensions = [this.#authors.of(authorsOf(options.authors)), common(options), tab, mistakes, news];
     const state = EditorState.create({ doc: options.text, extensions });
     this.#view = new EditorView({ state, parent: root, root });
-    if (options.onEdit) this.#view.focus();
+    if (options.onEdit && options.takesFocus) this.#view.focus();
   }
 
   /** Replaces the text where it differs, and marks what is new if `isNews`. */

@@ -24,7 +24,7 @@ const theme = EditorView.theme({
   "&": { color: "var(--text)", fontSize: "13px" },
   "&.cm-focused": { outline: "none" },
   ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "1.55" },
-  ".cm-content": { caretColor: "var(--text)", padding: "0.6rem 0" },
+  ".cm-content": { caretColor: "var(--text)", padding: "0.6rem 0", minHeight: "var(--editor-height, 100%)" },
   ".cm-cursor": { borderLeftColor: "var(--text)" },
   "&.cm-focused > .cm-scroller > .cm-selectionLayer .cm-selectionBackground, .cm-selectionBackground":
     { background: "color-mix(in srgb, var(--accent) 30%, transparent)" },

@@ -43,6 +43,7 @@ const CHECKS: Record<Format, Check> = {
       return { message: firstLine(problem.message).replace("Invalid TOML document: ", ""), from };
     }
   },
+  hcl: async () => null, // the server validates rules
   plain: async () => null,
 };
 

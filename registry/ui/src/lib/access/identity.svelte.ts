@@ -1,0 +1,59 @@
+/**
+ * The signed-in token and all data that belongs to it. Both exist only in the memory of this tab.
+ *
+ * Signing in or out replaces the `Identity`. That aborts its requests and drops its data, and
+ * `App.svelte` then creates all components again.
+ */
+
+import { SvelteMap } from "svelte/reactivity";
+import { agent } from "../agent.svelte";
+import { toasts } from "../toasts.svelte";
+import type { Explanation } from "./rights";
+
+export interface SignedIn {
+  secret: string;
+  accessor: string;
+  description: string;
+}
+
+/** Texts by name, such as drafts and recent items. */
+export interface TextStore {
+  get(name: string): string | undefined;
+  set(name: string, text: string): void;
+  delete(name: string): void;
+  keys(): Iterable<string>;
+}
+
+export class Identity {
+  readonly requests = new AbortController();
+  /** The effective rules by datacenter; null if the request for them failed. */
+  readonly rights = new SvelteMap<string, Explanation | null>();
+  readonly #memory = new Map<string, string>();
+
+  /** `isRevoked`: the previous token expired or was deleted while it was in use. */
+  constructor(
+    readonly token: SignedIn | null = null,
+    readonly isRevoked = false,
+  ) {}
+
+  /** Returns the browser's storage if access control is off, else this identity's memory. */
+  store(storage: Storage): TextStore {
+    if (agent.accessControl !== "off") return this.#memory;
+    return {
+      get: (name) => storage.getItem(name) ?? undefined,
+      set: (name, text) => storage.setItem(name, text),
+      delete: (name) => storage.removeItem(name),
+      keys: () => Object.keys(storage),
+    };
+  }
+}
+
+let current = $state.raw(new Identity());
+
+export const identity = (): Identity => current;
+
+export function switchTo(next: Identity): void {
+  current.requests.abort();
+  toasts.length = 0;
+  current = next;
+}

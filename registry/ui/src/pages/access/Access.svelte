@@ -1,0 +1,33 @@
+<script lang="ts">
+  import { router } from "../../lib/router.svelte";
+  import Denied from "../../parts/access/Denied.svelte";
+  import Collection from "./Collection.svelte";
+  import { KINDS } from "./objects";
+  import OwnRights from "./OwnRights.svelte";
+  import { t } from "./words";
+
+  /** `name` is "" for the caller's rights, else `KIND`, `KIND/new` or `KIND/ID`. */
+  const { name }: { name: string } = $props();
+
+  const [section, id = ""] = $derived(name.split("/"));
+  const kind = $derived(KINDS.find((each) => each === section));
+</script>
+
+<div class="stack">
+  <nav aria-label={t("title")}>
+    {#each [undefined, ...KINDS] as each}
+      <a href={router.to("access", each)} aria-current={each === kind ? "page" : undefined}>{t(each ?? "own")}</a>
+    {/each}
+  </nav>
+  {#key name}
+    {#if kind}<Collection {kind} {id} />{:else}<OwnRights />{/if}
+  {/key}
+  <Denied />
+</div>
+
+<style>
+  nav { display: flex; gap: 1.4rem; border-bottom: 1px solid var(--line); }
+  a { margin-bottom: -1px; padding: 0.3rem 0 0.55rem; border-bottom: 2px solid transparent; color: var(--faint); font-weight: 600; }
+  a:hover { color: var(--text); text-decoration: none; }
+  a[aria-current] { border-color: var(--accent); color: var(--accent); }
+</style>

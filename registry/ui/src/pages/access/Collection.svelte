@@ -1,0 +1,29 @@
+<script lang="ts">
+  import { untrack } from "svelte";
+  import Notice from "../../parts/Notice.svelte";
+  import Details from "./Details.svelte";
+  import Form from "./Form.svelte";
+  import List from "./List.svelte";
+  import { followAcl } from "./live";
+  import { idOf, type AclObject, type Kind } from "./objects";
+  import { t } from "./words";
+
+  /** Follows all objects of one kind, and shows their list or one of them. */
+  const { kind, id }: { kind: Kind; id: string } = $props();
+
+  const all = followAcl<AclObject[]>(untrack(() => kind));
+  const items = $derived(all.value?.value);
+  const listed = $derived(items?.find((each) => idOf(each) === id));
+</script>
+
+{#if id === "new"}
+  <h1>{t(`${kind}New`)}</h1>
+  {#if items}<Form {kind} item={{}} />{/if}
+{:else if !id}
+  <List {kind} {items} />
+{:else if listed}
+  <Details {kind} {id} {listed} />
+{:else if items}
+  <h1>{t(kind)}</h1>
+  <Notice title={t("gone")} />
+{/if}

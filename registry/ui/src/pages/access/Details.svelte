@@ -1,0 +1,73 @@
+<script lang="ts">
+  import { router } from "../../lib/router.svelte";
+  import Confirm from "../../parts/Confirm.svelte";
+  import Icon from "../../parts/Icon.svelte";
+  import Notice from "../../parts/Notice.svelte";
+  import Code from "../kv/Code.svelte";
+  import Facts from "./Facts.svelte";
+  import Form from "./Form.svelte";
+  import { isBuiltIn, isOwn, mayWrite, read, remove, titleOf, type AclObject, type Kind } from "./objects";
+  import Rights from "./Rights.svelte";
+  import { t } from "./words";
+
+  /** One token, policy or role. `listed` is its entry in the list, which lacks the rules. */
+  const { kind, id, listed }: { kind: Kind; id: string; listed: AclObject } = $props();
+
+  let item = $state.raw<AclObject>();
+  let problem = $state("");
+  let isDeleting = $state(false);
+  const isEditing = $derived(router.place.query.has("edit"));
+  const version = $derived(JSON.stringify(listed));
+
+  $effect(() => {
+    void version;
+    let isCurrent = true;
+    read(kind, id).then(
+      (found) => isCurrent && ([item, problem] = [found, ""]),
+      (failure) => (problem = failure.message),
+    );
+    return () => (isCurrent = false);
+  });
+
+  async function run(): Promise<void> {
+    const list = router.to("access", kind);
+    await remove(kind, id);
+    router.go(list);
+  }
+</script>
+
+<div class="row">
+  <h1>{titleOf(listed)}</h1>
+  {#if isBuiltIn(listed)}<span class="pill">{t("builtIn")}</span>{/if}
+  {#if !mayWrite()}
+    <span class="faint push">{t("readOnly")}</span>
+  {:else if !isEditing}
+    <span class="row push">
+      {#if !isBuiltIn(listed)}<button class="button danger" onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
+      <button class="button main" onclick={() => router.filter("edit", "1")}><Icon name="edit" size={16} />{t("edit")}</button>
+    </span>
+  {/if}
+</div>
+{#if problem}<Notice kind="bad" title={problem} />{/if}
+{#if item && isEditing}
+  <Form {kind} {item} />
+{:else if item}
+  <Facts {item} hasSecret={kind === "tokens"} />
+  {#if item.Rules}
+    <section class="card">
+      <header><h2>{t("rules")}</h2></header>
+      <Code text={item.Rules} format="hcl" label={t("rules")} />
+    </section>
+  {/if}
+  {#if kind === "tokens"}
+    <Rights title={t("tokenRights")} subject={{ AccessorID: id }} {version} />
+  {:else if item.Rules}
+    <Rights title={t("policyRights")} subject={{ Rules: item.Rules }} />
+  {/if}
+{/if}
+<Confirm bind:open={isDeleting} title={t("deleteTitle", { name: titleOf(listed) })} action={t("delete")} done={t("deleted")} {run}>
+  <div class="stack">
+    <p>{t(`${kind}Delete`)}</p>
+    {#if isOwn(listed)}<Notice kind="warn" title={t("ownToken")} />{/if}
+  </div>
+</Confirm>

@@ -1,0 +1,113 @@
+<script lang="ts">
+  import { untrack } from "svelte";
+  import { router } from "../../lib/router.svelte";
+  import { say } from "../../lib/toasts.svelte";
+  import Dialog from "../../parts/Dialog.svelte";
+  import Notice from "../../parts/Notice.svelte";
+  import Code from "../kv/Code.svelte";
+  import Difference from "../kv/Difference.svelte";
+  import { fieldsOf, objectOf, outlineOf } from "./fields";
+  import Links from "./Links.svelte";
+  import { idOf, isBuiltIn, isOwn, read, write, type AclObject, type Kind } from "./objects";
+  import WhatIf from "./WhatIf.svelte";
+  import { t } from "./words";
+
+  /** Edits a token, policy or role, and shows the difference before saving. `item` is empty for a new one. */
+  const { kind, item }: { kind: Kind; item: AclObject } = $props();
+
+  const EXAMPLE = 'key_prefix "config/" { policy = "read" }';
+
+  const initial = untrack(() => item);
+  const id = idOf(initial);
+  const fields = $state(fieldsOf(initial));
+  /** The version that the user compares with. */
+  let saved = $state.raw(initial);
+  let isReviewing = $state(false);
+  let isSaving = $state(false);
+  let problem = $state("");
+
+  const edited = $derived(objectOf(kind, fields, saved));
+  const isChanged = $derived(outlineOf(edited) !== outlineOf(saved));
+
+  const leave = (to: string) => router.go(router.to("access", to ? `${kind}/${to}` : kind), { replace: true });
+
+  function review(event: SubmitEvent): void {
+    event.preventDefault();
+    problem = "";
+    isReviewing = true;
+  }
+
+  async function save(): Promise<void> {
+    isSaving = true;
+    try {
+      // These endpoints have no check-and-set, so look for another user's change just before writing.
+      const current = id ? await read(kind, id) : saved;
+      if (current.ModifyIndex === saved.ModifyIndex) {
+        leave(await write(kind, edited));
+        say(t("saved"));
+      } else saved = current;
+    } catch (failure) {
+      problem = (failure as Error).message;
+    }
+    isSaving = false;
+  }
+</script>
+
+{#snippet hinted(name: "name" | "datacenters" | "services" | "nodes" | "lifetime")}
+  <div class="field">
+    <label for={name}>{t(name)}</label>
+    <input id={name} aria-describedby="{name}-hint" required={name === "name"} autocomplete="off" autocapitalize="off" spellcheck="false" bind:value={fields[name]} />
+    <small id="{name}-hint" class="faint">{t(`${name}Hint`)}</small>
+  </div>
+{/snippet}
+
+<svelte:window onbeforeunload={(event) => isChanged && event.preventDefault()} />
+<form class="card stack" onsubmit={review} {@attach (form) => form.querySelector("input")?.focus()}>
+  <div class="columns">
+    {#if kind !== "tokens"}{@render hinted("name")}{/if}
+    <label class="field">{t("description")}<input autocomplete="off" bind:value={fields.description} /></label>
+    {#if kind === "tokens" && !id}{@render hinted("lifetime")}{/if}
+  </div>
+  {#if kind !== "policies"}
+    <div class="columns">
+      <Links kind="policies" bind:chosen={fields.policies} />
+      {#if kind === "tokens"}<Links kind="roles" bind:chosen={fields.roles} />{/if}
+    </div>
+    <div class="columns">{@render hinted("services")}{@render hinted("nodes")}</div>
+    {#if kind === "tokens" && !id}<label class="choice"><input type="checkbox" bind:checked={fields.isLocal} />{t("local")}</label>{/if}
+  {:else if !isBuiltIn(initial)}
+    <div class="field">
+      {t("rules")}
+      <div class="editor"><Code text={fields.rules} format="hcl" label={t("rules")} takesFocus={false} onEdit={(text) => (fields.rules = text)} /></div>
+      <small class="faint">{t("rulesHint")} <code>{EXAMPLE}</code></small>
+    </div>
+    {@render hinted("datacenters")}
+  {/if}
+  <div class="row">
+    <button type="button" class="button push" onclick={() => leave(id)}>{t("cancel")}</button>
+    <button class="button main" disabled={!isChanged}>{t("review")}</button>
+  </div>
+</form>
+{#if kind === "policies" && fields.rules}<WhatIf subject={{ Rules: fields.rules }} />{/if}
+
+<Dialog wide title={t("review")} bind:open={isReviewing}>
+  <div class="stack">
+    {#if problem}<Notice kind="bad" title={problem} />{/if}
+    {#if saved !== initial}<Notice kind="warn" title={t("conflict")}>{t("conflictAbout")}</Notice>{/if}
+    {#if isOwn(initial)}<Notice kind="warn" title={t("ownToken")} />{/if}
+    <p class="faint">{t("difference")}</p>
+    <div class="difference"><Difference before={outlineOf(saved)} after={outlineOf(edited)} format="plain" label={t("difference")} /></div>
+  </div>
+  {#snippet actions()}
+    <button class="button" onclick={() => (isReviewing = false)}>{t("cancel")}</button>
+    <button class="button main" disabled={isSaving} onclick={save}>{t("save")}</button>
+  {/snippet}
+</Dialog>
+
+<style>
+  form { padding: 1rem; }
+  .field > label { font-weight: inherit; }
+  .editor, .difference { border: 1px solid var(--line); border-radius: 7px; overflow: clip; }
+  .editor { --editor-height: 11rem; border-color: light-dark(#868f9c, #667385); }
+  .editor:focus-within { outline: 2px solid var(--accent); outline-offset: 2px; }
+</style>

@@ -1,0 +1,73 @@
+/** Converts between tokens, policies or roles and the texts of forms and comparisons. */
+
+import { router } from "../../lib/router.svelte";
+import type { AclObject, Kind, Link } from "./objects";
+import { t } from "./words";
+
+const split = (text: string): string[] => text.split(/\s+/).filter(Boolean);
+
+/** Identities are spelled as on the command line: `web:dc1,dc2`. */
+export const fieldsOf = (item: AclObject) => ({
+  name: item.Name ?? "",
+  description: item.Description ?? "",
+  rules: item.Rules ?? "",
+  datacenters: (item.Datacenters ?? []).join(" "),
+  policies: item.Policies ?? [],
+  roles: item.Roles ?? [],
+  services: (item.ServiceIdentities ?? [])
+    .map(({ ServiceName, Datacenters }) => (Datacenters?.length ? `${ServiceName}:${Datacenters.join(",")}` : ServiceName))
+    .join(" "),
+  nodes: (item.NodeIdentities ?? []).map((each) => `${each.NodeName}:${each.Datacenter}`).join(" "),
+  isLocal: item.Local ?? false,
+  lifetime: item.ExpirationTTL ?? "",
+});
+
+/** Returns the body of a write. An update replaces everything, so it repeats the fixed fields of `saved`. */
+export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved: AclObject): AclObject {
+  const named = { ID: saved.ID, Name: fields.name, Description: fields.description };
+  if (kind === "policies") return { ...named, Rules: fields.rules, Datacenters: split(fields.datacenters.replaceAll(",", " ")) };
+  const grants = {
+    Policies: fields.policies,
+    ServiceIdentities: split(fields.services).map((text) => {
+      const [ServiceName = "", datacenters] = text.split(":");
+      return { ServiceName, Datacenters: datacenters?.split(",") };
+    }),
+    NodeIdentities: split(fields.nodes).map((text) => {
+      const [NodeName = "", Datacenter = router.place.datacenter] = text.split(":");
+      return { NodeName, Datacenter };
+    }),
+  };
+  if (kind === "roles") return { ...named, ...grants };
+  return {
+    ...grants,
+    AccessorID: saved.AccessorID,
+    AuthMethod: saved.AuthMethod,
+    ExpirationTime: saved.ExpirationTime,
+    ExpirationTTL: fields.lifetime.trim() || undefined,
+    Description: fields.description,
+    Roles: fields.roles,
+    Local: fields.isLocal,
+  };
+}
+
+/** Returns the editable parts as text, one item per line. */
+export function outlineOf(item: AclObject): string {
+  const fields = fieldsOf(item);
+  const names = (links: Link[]) => links.map((link) => link.Name).sort();
+  const sections: [string, string[]][] = [
+    [t("name"), [fields.name]],
+    [t("description"), [fields.description]],
+    [t("lifetime"), [fields.lifetime]],
+    [t("scope"), fields.isLocal ? [t("local")] : []],
+    [t("datacenters"), split(fields.datacenters)],
+    [t("policies"), names(fields.policies)],
+    [t("roles"), names(fields.roles)],
+    [t("services"), split(fields.services)],
+    [t("nodes"), split(fields.nodes)],
+    [t("rules"), fields.rules.split("\n")],
+  ];
+  return sections
+    .filter(([, lines]) => lines.some(Boolean))
+    .map(([title, lines]) => `${title}:\n  ${lines.join("\n  ")}\n`)
+    .join("");
+}

@@ -1,0 +1,66 @@
+/** Reads and writes tokens, policies and roles. One type describes all three. */
+
+import { identity } from "../../lib/access/identity.svelte";
+import { ownRights } from "../../lib/access/rights";
+import { get, send } from "../../lib/api";
+import { t } from "./words";
+
+const SINGULAR = { tokens: "token", policies: "policy", roles: "role" };
+
+export type Kind = keyof typeof SINGULAR;
+export const KINDS = Object.keys(SINGULAR) as Kind[];
+
+export interface Link {
+  ID: string;
+  Name: string;
+}
+
+export interface AclObject {
+  ID?: string;
+  AccessorID?: string;
+  Name?: string;
+  Description?: string;
+  Rules?: string;
+  Datacenters?: string[] | null;
+  Policies?: Link[] | null;
+  Roles?: Link[] | null;
+  ServiceIdentities?: { ServiceName: string; Datacenters?: string[] | null }[] | null;
+  NodeIdentities?: { NodeName: string; Datacenter: string }[] | null;
+  Local?: boolean;
+  AuthMethod?: string;
+  CreateTime?: string;
+  ExpirationTime?: string;
+  ExpirationTTL?: string;
+  ModifyIndex?: number;
+}
+
+export const idOf = (item: AclObject): string => item.AccessorID ?? item.ID ?? "";
+export const titleOf = (item: AclObject): string => item.Name || item.Description || idOf(item);
+export const isOwn = (item: AclObject): boolean => idOf(item) === identity().token?.accessor;
+
+/** The anonymous token and the policy global-management cannot be deleted. */
+export const isBuiltIn = (item: AclObject): boolean => /^[0-]{35}[12]$/.test(idOf(item));
+
+/** True also if the rights are unknown: the server then decides. */
+export const mayWrite = (): boolean =>
+  ownRights()?.Rules.some((rule) => rule.Resource === "acl" && rule.Access === "write") ?? true;
+
+const urlOf = (kind: Kind, id: string) => `/v1/acl/${SINGULAR[kind]}${id && `/${encodeURIComponent(id)}`}`;
+
+/** Drops the secret of a token, so that no page holds it before the user asks. */
+export async function read(kind: Kind, id: string): Promise<AclObject> {
+  const { SecretID: _, ...item } = (await get<AclObject & { SecretID?: string }>(urlOf(kind, id))).value;
+  return item;
+}
+
+export async function readSecret(accessor: string): Promise<string> {
+  const { SecretID } = (await get<{ SecretID: string }>(urlOf("tokens", accessor))).value;
+  if (SecretID === "<hidden>") throw new Error(t("secretDenied"));
+  return SecretID;
+}
+
+/** Creates or replaces an object and returns its ID. */
+export const write = async (kind: Kind, item: AclObject): Promise<string> =>
+  idOf(await send<AclObject>("PUT", urlOf(kind, idOf(item)), {}, item));
+
+export const remove = (kind: Kind, id: string): Promise<unknown> => send("DELETE", urlOf(kind, id));
