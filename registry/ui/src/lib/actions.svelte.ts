@@ -1,4 +1,4 @@
-/** What can be done on the open page: shown in the command palette too. */
+/** The actions of the open page, for the command palette. */
 
 import type { IconName } from "../parts/Icon.svelte";
 
@@ -10,7 +10,7 @@ export interface Action {
 
 export const actions = $state<{ list: Action[] }>({ list: [] });
 
-/** Offers these actions while the component that calls it is there. */
+/** Offers these actions while the calling component is mounted. */
 export function offer(list: () => Action[]): void {
   $effect(() => {
     actions.list = list();

@@ -7,13 +7,13 @@ import { router } from "./router.svelte";
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
-/** An answer, and the index that a blocking read or a stream goes on from. */
+/** A response body, and the index from which a blocking read or a stream continues. */
 export interface Answer<T> {
   value: T;
   index: number;
 }
 
-/** The agent refused: `message` is its text. `status` is 0 if no agent answered. */
+/** An error response. `status` is 0 if no agent answered. */
 export class ApiError extends Error {
   constructor(
     readonly status: number,
@@ -46,7 +46,7 @@ export function signOut(): void {
   router.go(router.to("overview"), { replace: true });
 }
 
-/** Path segments as a URL spells them; slashes inside a key stay. */
+/** Encodes path segments for a URL. Slashes inside a key are kept. */
 export function path(...segments: string[]): string {
   return segments.map((each) => each.split("/").map(encodeURIComponent).join("/")).join("/");
 }
@@ -61,8 +61,8 @@ export function address(target: string, query: Query = {}): string {
   return text ? `${target}${target.includes("?") ? "&" : "?"}${text}` : target;
 }
 
-/** Everything that is asked is about the datacenter shown, apart from the agent itself. */
-function placed(target: string, query: Query): Query {
+/** Adds the shown datacenter to the query, except for requests about the agent itself. */
+function withDatacenter(target: string, query: Query): Query {
   const datacenter = untrack(() => router.place.datacenter);
   return !datacenter || target.startsWith("/v1/agent/") ? query : { dc: datacenter, ...query };
 }
@@ -81,7 +81,7 @@ export async function request(
   if (method !== "GET") headers.set("X-Requested-With", "registry-ui");
   let response: Response;
   try {
-    response = await fetch(address(target, placed(target, query)), {
+    response = await fetch(address(target, withDatacenter(target, query)), {
       ...init,
       method,
       headers,
@@ -98,7 +98,7 @@ export async function request(
     const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text);
     if (caller.token && isAclMissing(problem)) {
       // Only the token's own endpoint in the agent's datacenter proves that it is revoked.
-      const isProof = target === OWN_TOKEN && !placed(target, query)["dc"];
+      const isProof = target === OWN_TOKEN && !withDatacenter(target, query)["dc"];
       if (!isProof) await get(OWN_TOKEN, { dc: undefined }).catch(() => {});
       else if (caller === identity()) switchTo(new Identity(null, true));
     }
@@ -117,7 +117,7 @@ export async function get<T>(
   return { value: (await response.json()) as T, index };
 }
 
-/** Sends a value as JSON, or bytes as they are; returns what the agent answers. */
+/** Sends a value as JSON, or bytes unchanged. Returns the decoded response. */
 export async function send<T = unknown>(
   method: "PUT" | "DELETE" | "POST",
   target: string,

@@ -3,21 +3,21 @@
 import { tick } from "svelte";
 
 let last = "";
-let isOnTheWay = false;
+let needsFocus = false;
 
-/** To be called when the place changes, and when its page is there. */
+/** Call this when the route changes and when its page has loaded. */
 export function arrive(place: string): void {
-  if (last && place !== last) isOnTheWay = true;
+  if (last && place !== last) needsFocus = true;
   last = place;
-  if (isOnTheWay) void tick().then(focusHeading);
+  if (needsFocus) void tick().then(focusHeading);
 }
 
 function focusHeading(): void {
   const content = document.getElementById("content");
   const heading = content?.querySelector("h1");
-  if (!isOnTheWay || !heading) return; // the page is being loaded
-  isOnTheWay = false;
-  // Who goes on in a list or tree that is still there keeps the place in it.
+  if (!needsFocus || !heading) return; // the page is being loaded
+  needsFocus = false;
+  // Keep the focus in a list or tree that stays on the screen.
   if (content?.contains(document.activeElement)) return;
   heading.tabIndex = -1;
   heading.focus({ preventScroll: true });

@@ -1,4 +1,4 @@
-/** Nodes, services and checks as the API shows them, and what the pages make of them. */
+/** The API's types of nodes, services and checks, and helpers for them. */
 
 import { worst, type Health } from "./health";
 
@@ -53,7 +53,7 @@ const SERVER_SERVICE = "consul";
 
 export const healthOf = (checks: readonly Check[]): Health => worst(checks.map((each) => each.Status));
 
-/** The check by which gossip says whether the node's agent is alive; none if it has no agent. */
+/** Returns the node's gossip check, or undefined if the node has no agent. */
 export const gossip = (checks: readonly Check[]): Check | undefined =>
   checks.find((each) => each.CheckID === GOSSIP_CHECK);
 
@@ -69,7 +69,7 @@ export function agentOf(checks: readonly Check[]): Agent {
 export const maintenance = (checks: readonly Check[], id = ""): Check | undefined =>
   checks.find((each) => each.CheckID === (id ? SERVICE_MAINTENANCE + id : NODE_MAINTENANCE));
 
-/** The servers keep this service themselves. */
+/** The servers register this service themselves. */
 export const isOfServers = (service: Service): boolean => service.Service === SERVER_SERVICE;
 
 export const isServer = (node: Node): boolean => node.Services.some(isOfServers);
@@ -88,7 +88,7 @@ export function endpoint(host: string, port: number): string {
   return port ? `${shown}:${port}` : host;
 }
 
-/** Worst first; equals stay as they are. */
+/** The sort order of check states, worst first. */
 const RANKS: Record<string, number> = { critical: 0, warning: 1, passing: 2 };
 
 export const worstFirst = (checks: readonly Check[]): Check[] =>

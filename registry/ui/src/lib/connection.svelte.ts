@@ -1,11 +1,11 @@
-/** How current the open page is, and the loop that keeps it current. */
+/** The connection state of the open page, and the loop that reconnects. */
 
 import { untrack } from "svelte";
 import { ApiError, isDenied } from "./api";
 
 /**
  * "stalled": the agent answers, but the cluster does not. "lost": the agent does not answer.
- * "refused" is final: the agent has said why. "idle": the page shows nothing that changes.
+ * "refused" and "denied" (403) end the retries. "idle": the page has no live data.
  */
 export type Condition = "idle" | "connecting" | "live" | "stalled" | "lost" | "refused" | "denied";
 
@@ -19,24 +19,23 @@ export const connection = $state({
   currentUntil: 0,
 });
 
-/** Says how it goes. */
-export type Tell = (condition: Condition, reason?: string) => void;
+/** Reports the state of the connection. */
+export type Report = (condition: Condition, reason?: string) => void;
 
-/** The loop of the page that is open. An older one may end after it has begun. */
-let current: Tell | null = null;
+/** The reporter of the open page. The loop of the previous page may still be running. */
+let current: Report | null = null;
 
 /**
- * Runs `work` again and again while the tab is visible; after a failure it pauses first. Browsers
- * allow six connections to one agent, for all tabs together, so a hidden tab keeps none.
- * Returns what ends it.
+ * Repeats `work` while the tab is visible, with a pause after each failure. Browsers allow six
+ * connections per host across all tabs, so a hidden tab closes its own. Returns a stop function.
  */
-export function keepCurrent(work: (signal: AbortSignal, tell: Tell) => Promise<void>): () => void {
+export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promise<void>): () => void {
   let abort = new AbortController();
   let failures = 0;
 
-  const tell: Tell = (condition, reason = "") => {
+  const report: Report = (condition, reason = "") => {
     if (condition === "live") failures = 0;
-    if (current !== tell) return;
+    if (current !== report) return;
     if (connection.condition === "live" && condition !== "live") connection.currentUntil = Date.now();
     connection.condition = condition;
     connection.reason = reason;
@@ -45,11 +44,11 @@ export function keepCurrent(work: (signal: AbortSignal, tell: Tell) => Promise<v
   async function run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       try {
-        await work(signal, tell);
+        await work(signal, report);
       } catch (problem) {
         if (signal.aborted) return;
-        const condition = judge(problem);
-        tell(condition, problem instanceof Error ? problem.message : String(problem));
+        const condition = conditionOf(problem);
+        report(condition, problem instanceof Error ? problem.message : String(problem));
         if (condition === "refused" || condition === "denied") return;
         await pause(RETRY_MS[Math.min(failures++, RETRY_MS.length - 1)]!, signal);
       }
@@ -63,8 +62,8 @@ export function keepCurrent(work: (signal: AbortSignal, tell: Tell) => Promise<v
   }
 
   untrack(() => {
-    current = tell;
-    tell("connecting");
+    current = report;
+    report("connecting");
     connection.currentUntil = 0;
     document.addEventListener("visibilitychange", onVisible);
     onVisible();
@@ -72,17 +71,17 @@ export function keepCurrent(work: (signal: AbortSignal, tell: Tell) => Promise<v
   return () => {
     document.removeEventListener("visibilitychange", onVisible);
     abort.abort();
-    tell("idle");
+    report("idle");
   };
 }
 
-function judge(problem: unknown): Condition {
+function conditionOf(problem: unknown): Condition {
   if (isDenied(problem)) return "denied";
   if (!(problem instanceof ApiError) || !problem.status) return "lost";
   return problem.status < 500 && problem.status !== TOO_MANY_REQUESTS ? "refused" : "stalled";
 }
 
-/** Resolves after this time, or at once when the signal comes. */
+/** Resolves after `ms`, or as soon as the signal aborts. */
 export function pause(ms: number, signal: AbortSignal): Promise<void> {
   return new Promise((done) => {
     const timer = setTimeout(done, ms);
@@ -90,19 +89,19 @@ export function pause(ms: number, signal: AbortSignal): Promise<void> {
   });
 }
 
-/** What an endpoint without an event stream answers, asked for again while the page is open. */
+/** The latest response of an endpoint that has no event stream. */
 export class Latest<T> {
   value = $state.raw<T>();
 
-  /** `ask` gets the last answer; one that waits for a change itself needs no pause. */
+  /** `ask` receives the previous response. A blocking read needs no pause. */
   constructor(ask: (signal: AbortSignal, last: T | undefined) => Promise<T>, pauseMs = 0) {
     $effect(() =>
-      keepCurrent(async (signal, tell) => {
+      keepCurrent(async (signal, report) => {
         this.value = await ask(signal, this.value).catch((problem) => {
           if (isDenied(problem)) this.value = undefined;
           throw problem;
         });
-        tell("live");
+        report("live");
         if (pauseMs) await pause(pauseMs, signal);
       }),
     );

@@ -1,4 +1,4 @@
-/** Places that the user has marked, and those visited last: kept in the browser, per agent. */
+/** Favourite and recently visited pages. `Identity.store` decides where they are kept. */
 
 import { identity } from "./access/identity.svelte";
 

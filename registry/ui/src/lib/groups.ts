@@ -1,4 +1,4 @@
-/** The items by what `key` tells of each, in the order in which they come. */
+/** Groups the items by `key`, keeping their order. */
 export function grouped<T>(items: Iterable<T>, key: (item: T) => string): Map<string, T[]> {
   const found = new Map<string, T[]>();
   for (const item of items) {

@@ -1,4 +1,4 @@
-/** The health of checks and of what has them. */
+/** The health of checks, services and nodes. */
 
 import { words } from "./words";
 

@@ -1,6 +1,6 @@
 import { SvelteSet } from "svelte/reactivity";
 
-/** How long something that has changed is marked. */
+/** How long a changed item is highlighted. */
 export const MARK_MS = 1600;
 
 /** Marks things for a moment when their `ModifyIndex` grows. */
@@ -12,7 +12,7 @@ export class Marks {
     return this.#marked.has(id);
   }
 
-  /** Takes all that there is now; the first time nothing is new. */
+  /** Compares the indexes with those of the previous call. The first call marks nothing. */
   look(now: Map<string, number>): void {
     const before = this.#seen;
     this.#seen = now;

@@ -1,9 +1,9 @@
-/** The order of a list, as the address has it: `sort=name`, or `sort=-name` for the other way. */
+/** The sort order of a list. The URL has `sort=name`, or `sort=-name` for descending. */
 
 import { router } from "./router.svelte";
 
 export interface Column<T> {
-  /** As the address calls it. */
+  /** The column's name in the URL. */
   id: string;
   title: string;
   compare: (a: T, b: T) => number;
@@ -14,14 +14,14 @@ export interface Order {
   isReversed: boolean;
 }
 
-/** What the address says of it. */
+/** Returns the `sort` parameter of the URL. */
 export const chosenOrder = (): string => router.place.query.get("sort") ?? "";
 
 export function readOrder(text: string): Order {
   return text.startsWith("-") ? { id: text.slice(1), isReversed: true } : { id: text, isReversed: false };
 }
 
-/** Sorts by the chosen column. Equal items, and all if none is chosen, are sorted by the first ones. */
+/** Sorts by the chosen column, then by all columns in their order. */
 export function inOrder<T>(items: readonly T[], columns: readonly Column<T>[], text: string): T[] {
   const { id, isReversed } = readOrder(text);
   const chosen = columns.find((each) => each.id === id);

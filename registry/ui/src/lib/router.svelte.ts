@@ -1,15 +1,12 @@
-/**
- * Where the user is: `/ui/DATACENTER/PAGE/NAME?filters`. The address bar holds everything that a
- * colleague needs to see the same thing.
- */
+/** The router: `/ui/DATACENTER/PAGE/NAME?filters`. The URL holds the whole view, so it can be shared. */
 
 const base = new URL(document.baseURI).pathname;
 
 export interface Place {
-  /** "" before the agent has told its own. */
+  /** "" until the agent has reported its datacenter. */
   datacenter: string;
   page: string;
-  /** What follows the page, decoded: a service, a node, a key (with its slashes). */
+  /** The decoded rest of the path: a service, a node, or a key with its slashes. */
   name: string;
   query: URLSearchParams;
 }
@@ -36,7 +33,7 @@ class Router {
     document.addEventListener("click", (event) => this.#follow(event));
   }
 
-  /** The address of a page, in the datacenter that is shown if none is named. */
+  /** Returns the URL of a page, by default in the current datacenter. */
   to(page: string, name = "", query: Record<string, string> = {}, datacenter = ""): string {
     const segments = [datacenter || this.place.datacenter, page, ...(name ? name.split("/") : [])];
     const text = new URLSearchParams(query).toString();
@@ -50,7 +47,7 @@ class Router {
     if (!replace) scrollTo(0, 0);
   }
 
-  /** Changes one filter in the address, which may be there several times; "" removes it. */
+  /** Sets a query parameter to one or more values. "" removes it. */
   filter(name: string, value: string | string[]): void {
     const query = new URLSearchParams(this.place.query);
     query.delete(name);
@@ -59,7 +56,7 @@ class Router {
     this.go(location.pathname + (text ? `?${text}` : ""), { replace: true });
   }
 
-  /** Links inside the UI change the page without loading it anew. */
+  /** Follows links inside the UI without a reload. */
   #follow(event: MouseEvent): void {
     const isPlain = event.button === 0 && !event.metaKey && !event.ctrlKey && !event.shiftKey;
     const link = (event.target as Element | null)?.closest?.("a");

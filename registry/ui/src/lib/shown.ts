@@ -1,4 +1,4 @@
-/** How values are shown: numbers, times, sizes. */
+/** Formats times and sizes. */
 
 import { language } from "./words";
 

@@ -7,7 +7,7 @@
 import { SvelteMap } from "svelte/reactivity";
 import { loadRights } from "./access/rights";
 import { request } from "./api";
-import { keepCurrent, type Tell } from "./connection.svelte";
+import { keepCurrent, type Report } from "./connection.svelte";
 import { router } from "./router.svelte";
 
 /** The agent confirms every 15 s that nothing has changed. */
@@ -22,7 +22,7 @@ interface Change {
   Value: unknown;
 }
 
-/** What is known of one topic. The last state stays readable while the connection is lost. */
+/** The items of one topic. They stay readable while the connection is lost. */
 export class Items<T> {
   readonly items = new SvelteMap<string, T>();
   /** Keys of items that have just changed, to be marked for a moment. */
@@ -43,14 +43,14 @@ export class Items<T> {
 
 export interface Options {
   /**
-   * Go on after this index instead of beginning with the whole state. With "now" each connection
-   * tells only of changes: load the state in `onConnect`.
+   * Start after this index, without the initial state. With "now" each connection sends only
+   * changes, so load the state in `onConnect`.
    */
   index?: number | "now";
   onConnect?: () => void;
-  /** Called for each change, after the items have it. */
+  /** Called for each change, after it is applied to the items. */
   onChange?: (topic: string, key: string, value: unknown) => void;
-  /** Called when changes may be missing: everything comes anew. */
+  /** Called when changes may have been missed. The agent then sends all items again. */
   onReset?: (topic: string) => void;
 }
 
@@ -73,16 +73,16 @@ export function follow<T extends Record<string, unknown>>(
   const datacenter = router.place.datacenter;
   $effect(() => {
     const reader = new Reader(byTopic, datacenter, options);
-    return keepCurrent((signal, tell) => reader.read(signal, tell));
+    return keepCurrent((signal, report) => reader.read(signal, report));
   });
   return found;
 }
 
 class Reader {
-  /** Where to go on, as the agent has told. */
+  /** The event ID from which a new connection resumes. */
   #id = "";
   #isNew = true;
-  /** Items that a reset has not confirmed yet: gone if "ready" comes first. */
+  /** Items not yet sent again after a reset. "ready" deletes those that remain. */
   #unconfirmed = new Map<string, Set<string>>();
 
   constructor(
@@ -90,12 +90,12 @@ class Reader {
     readonly datacenter: string,
     readonly options: Options,
   ) {
-    // What the page has loaded as of an index is the whole state.
+    // The page has already loaded the state at this index.
     if (typeof options.index === "number") for (const items of topics.values()) items.ready = true;
   }
 
-  /** Reads until the connection ends, which always is a failure. */
-  async read(signal: AbortSignal, tell: Tell): Promise<void> {
+  /** Reads until the connection ends, and then throws. */
+  async read(signal: AbortSignal, report: Report): Promise<void> {
     const topics = [...this.topics.keys()].map((topic) => `topic=${encodeURIComponent(topic)}`);
     const query = { dc: this.datacenter || undefined, index: this.#id ? undefined : this.options.index };
     const headers: HeadersInit = this.#id ? { "Last-Event-ID": this.#id } : {};
@@ -109,11 +109,11 @@ class Reader {
       if (done) throw new Error("the agent closed the connection");
       const events = (rest + value).split("\n\n");
       rest = events.pop() ?? "";
-      for (const event of events) this.#take(event, tell);
+      for (const event of events) this.#take(event, report);
     }
   }
 
-  #take(event: string, tell: Tell): void {
+  #take(event: string, report: Report): void {
     const fields = new Map(
       event.split("\n").map((line) => {
         const at = line.indexOf(": ");
@@ -125,21 +125,21 @@ class Reader {
     const kind = fields.get("event");
     // A revoked token causes a problem, and changed rights cause a reset.
     if (kind === "problem" || (kind === "reset" && !this.#isNew)) void loadRights();
-    if (kind === "problem") return tell("stalled", (JSON.parse(data) as { Text: string }).Text);
+    if (kind === "problem") return report("stalled", (JSON.parse(data) as { Text: string }).Text);
     if (kind === "ready") {
       this.#finish(fields.get("id") ?? "");
-      return tell("live");
+      return report("live");
     }
-    const told = JSON.parse(data) as Change;
-    const items = this.topics.get(told.Topic);
+    const change = JSON.parse(data) as Change;
+    const items = this.topics.get(change.Topic);
     if (!items) return;
     if (kind === "reset") {
-      this.#unconfirmed.set(told.Topic, new Set(items.items.keys()));
-      this.options.onReset?.(told.Topic);
+      this.#unconfirmed.set(change.Topic, new Set(items.items.keys()));
+      this.options.onReset?.(change.Topic);
     } else {
-      this.#unconfirmed.get(told.Topic)?.delete(told.Key);
-      items.take(told.Key, told.Value);
-      this.options.onChange?.(told.Topic, told.Key, told.Value);
+      this.#unconfirmed.get(change.Topic)?.delete(change.Key);
+      items.take(change.Key, change.Value);
+      this.options.onChange?.(change.Topic, change.Key, change.Value);
     }
   }
 

@@ -1,4 +1,4 @@
-/** When things changed: the agent keeps pairs of an index and a time, some seconds apart. */
+/** Maps indexes to times. The agent records a pair of both every few seconds. */
 
 import { createSubscriber } from "svelte/reactivity";
 import { get } from "./api";

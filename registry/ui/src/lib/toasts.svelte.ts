@@ -1,4 +1,4 @@
-/** Short messages about what has just been done, or could not be. */
+/** Short messages about the success or failure of an action. */
 
 export interface Toast {
   id: number;
@@ -14,7 +14,7 @@ let last = 0;
 export function say(text: string, { isProblem = false } = {}): void {
   const id = ++last;
   toasts.push({ id, text, isProblem });
-  // A problem stays until it was read.
+  // An error stays until the user dismisses it.
   if (!isProblem) setTimeout(() => dismiss(id), SHOWN_MS);
 }
 
@@ -23,7 +23,7 @@ export function dismiss(id: number): void {
   if (at >= 0) toasts.splice(at, 1);
 }
 
-/** Does something that the user asked for; a failure is said. Returns whether it was done. */
+/** Runs a user's action and shows its error, if any. Returns whether it succeeded. */
 export async function attempt(work: () => Promise<unknown>, done = ""): Promise<boolean> {
   try {
     await work();

@@ -1,11 +1,11 @@
 /**
- * Pages are loaded when they are first opened. If the agent was upgraded since this tab was, it no
- * longer has the files of the old ones, and the tab is loaded anew.
+ * Reloads the tab after an upgrade of the agent. Pages load on first use, and the upgraded agent
+ * no longer has the old files.
  */
 
 import { request } from "./api";
 
-/** The names in a page that is younger are up to date, so loading it anew would not help. */
+/** A tab younger than this already has the current file names, so a reload would not help. */
 const FRESH_MS = 10_000;
 
 addEventListener("vite:preloadError", () => {
@@ -13,6 +13,6 @@ addEventListener("vite:preloadError", () => {
   const isThere = request("GET", new URL(document.baseURI).pathname);
   isThere.then(
     () => location.reload(),
-    () => {}, // the agent is away: the page says so
+    () => {}, // the page reports that the agent is down
   );
 });

@@ -38,7 +38,7 @@ export interface Page {
   icon: IconName;
   /** The resources whose rules filter the page. */
   reads?: Filtered[];
-  /** The page gets what follows it in the address as `name`, "" for the page itself. */
+  /** The component receives the rest of the path as `name`, which may be "". */
   load: () => Promise<{ default: Component<any> }>;
 }
 

@@ -3,7 +3,7 @@
 
   const STEP_MS = 10_000;
 
-  /** One clock for all. */
+  /** All instances share one timer. */
   const ticks = createSubscriber((update) => {
     const timer = setInterval(update, STEP_MS);
     return () => clearInterval(timer);

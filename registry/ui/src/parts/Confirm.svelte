@@ -4,7 +4,7 @@
   import { words } from "../lib/words";
   import Dialog from "./Dialog.svelte";
 
-  /** Asks before something is done that others notice. */
+  /** A confirmation dialog. */
   let {
     open = $bindable(false),
     title,
@@ -16,11 +16,11 @@
   }: {
     open?: boolean;
     title: string;
-    /** The button's text: what will be done. */
+    /** The label of the confirm button. */
     action: string;
-    /** Said afterwards. */
+    /** The message shown after success. */
     done?: string;
-    /** Something is lost by it. */
+    /** Whether the action destroys data. */
     danger?: boolean;
     run: () => Promise<unknown>;
     children: Snippet;

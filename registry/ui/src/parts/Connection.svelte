@@ -2,7 +2,7 @@
   import { connection, type Condition } from "../lib/connection.svelte";
   import { words } from "../lib/words";
 
-  /** One word about how current the page is; `Outage` has the sentence if it is not. */
+  /** The connection state in one word. `Outage` shows the details. */
   const t = words(
     { idle: "", denied: "", connecting: "Connecting", live: "Live", stalled: "Not current", lost: "Offline", refused: "Not current" },
     { idle: "", denied: "", connecting: "连接中", live: "实时", stalled: "非最新", lost: "离线", refused: "非最新" },

@@ -4,7 +4,7 @@
   import { words } from "../lib/words";
   import Icon from "./Icon.svelte";
 
-  /** Copies a text; with `label` that is shown beside the sign. */
+  /** A button that copies a text. `label` appears next to the icon. */
   const { text, label = "", title = "" }: { text: string; label?: string; title?: string } = $props();
 
   const t = words({ copy: "Copy", copied: "Copied" }, { copy: "复制", copied: "已复制" });

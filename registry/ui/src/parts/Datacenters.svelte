@@ -9,13 +9,13 @@
   let all = $state.raw<string[]>([]);
   void get<string[]>("/v1/catalog/datacenters", { dc: undefined }).then(
     ({ value }) => (all = value),
-    () => {}, // the page itself says what is wrong
+    () => {}, // the page reports the error
   );
 
   const shown = $derived(router.place.datacenter);
   const choices = $derived(!shown || all.includes(shown) ? all : [shown, ...all]);
 
-  /** The same page over there; a service or key of here may not exist. */
+  /** Opens the same page without its item, which may not exist in that datacenter. */
   function change(datacenter: string): void {
     router.go(router.to(router.place.page || "overview", "", {}, datacenter));
   }

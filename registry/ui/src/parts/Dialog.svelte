@@ -21,7 +21,7 @@
   } = $props();
   let inside: HTMLElement;
 
-  /** Begins in the first field, if there is one. */
+  /** Focuses the first field, if there is one. */
   function onOpenAutoFocus(event: Event): void {
     const field = inside.querySelector<HTMLElement>("input, select, textarea");
     if (!field) return;

@@ -4,7 +4,7 @@
   import { words } from "../lib/words";
   import Icon from "./Icon.svelte";
 
-  /** Marks the page of one service, node or key; being there makes it a recent one. */
+  /** The favourite button of a service, node or key. It also records the visit. */
   const { address, title }: { address: string; title: string } = $props();
 
   const t = words(
@@ -15,7 +15,7 @@
   const isKept = $derived(favourites.has(address));
   $effect(() => {
     const place = { address, title };
-    // It reads the list that it changes.
+    // `visited` reads and writes the same list, which would rerun this effect.
     untrack(() => visited(place));
   });
 </script>

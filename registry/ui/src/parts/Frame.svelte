@@ -13,7 +13,7 @@
   import Palette from "./Palette.svelte";
   import Preferences from "./Preferences.svelte";
 
-  /** What is around every page: the menu, the search, the state of the connection. */
+  /** The layout of every page: the menu, the search and the connection state. */
   const { page, children }: { page: Page | undefined; children: Snippet } = $props();
 
   const t = words(
@@ -23,7 +23,7 @@
 
   const searchKeys = navigator.platform.startsWith("Mac") ? "⌘ K" : "Ctrl K";
 
-  /** On small screens the menu lies over the page, which takes no input meanwhile. */
+  /** On small screens the open menu covers the page and makes it inert. */
   const isSmall = new MediaQuery("max-width: 52rem");
   let menuIsOpen = $state(false);
   const isCovered = $derived(menuIsOpen && isSmall.current);

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { HEALTHS, type Health } from "../lib/health";
 
-  /** How much is healthy, at a glance. The figures are beside it, so it is only for the eye. */
+  /** The share of each health state. Hidden from screen readers, which read the counts next to it. */
   const { healths }: { healths: readonly Health[] } = $props();
 
   const parts = $derived(

@@ -3,7 +3,7 @@
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
 
-  /** Shows how many there are of each health; the chosen one is in the address as `health`. */
+  /** Filter buttons with a count per health state. The URL parameter is `health`. */
   const { healths }: { healths: readonly Health[] } = $props();
 
   const t = words({ all: "All", by: "Filter by health" }, { all: "全部", by: "按健康状态筛选" });

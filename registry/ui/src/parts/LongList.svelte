@@ -3,8 +3,8 @@
   import { SvelteMap } from "svelte/reactivity";
 
   /**
-   * A list of any length: only the rows that are on the screen are in the page. Rows may be
-   * unfolded, and then have `inside` below them. The arrow keys go from row to row.
+   * A virtual list: only visible rows are rendered. An expanded row shows `inside` below it. The
+   * arrow keys move between rows.
    */
   const {
     items,
@@ -26,14 +26,14 @@
 
   /** Rows beyond each edge, so that quick scrolling shows no gap. */
   const SPARE = 12;
-  /** Of what is unfolded, until it was measured. */
+  /** The assumed height of an expanded part until it is measured. */
   const GUESS_PX = 200;
 
   let list: HTMLElement;
   let top = $state(0);
   let height = $state(innerHeight);
 
-  /** How high the unfolded parts are. */
+  /** The measured heights of the expanded parts. */
   const measured = new SvelteMap<string, number>();
 
   const unfolded = $derived(
@@ -51,7 +51,7 @@
     return unfolded.reduce((px, each) => px + (each.at < at ? each.px : 0), at * rowPx);
   }
 
-  /** The row that is this far from the top. */
+  /** Returns the index of the row at this offset. */
   function rowAt(px: number): number {
     let rest = px;
     for (const each of unfolded) {

@@ -2,7 +2,7 @@
   import type { Snippet } from "svelte";
   import Icon, { type IconName } from "./Icon.svelte";
 
-  /** What is to be said in place of content, or above it: nothing found, something wrong. */
+  /** A message for an empty result, a warning or an error. */
   const {
     kind = "empty",
     title,

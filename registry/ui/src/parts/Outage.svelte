@@ -21,7 +21,7 @@
     },
   );
 
-  /** A server that restarts is back sooner. */
+  /** Shorter outages, such as a restart, are not reported. */
   const PATIENCE_MS = 1500;
 
   const condition = $derived(connection.condition);

@@ -40,7 +40,7 @@
   interface Entry {
     id: string;
     title: string;
-    /** What was found in the value of a key. */
+    /** The matching part of a key's value. */
     excerpt?: string | null;
     icon: IconName;
     run: () => void;
@@ -63,15 +63,15 @@
   let nodes = $state.raw<string[]>([]);
   let keys = $state.raw<Found[]>([]);
 
-  /** Where the choice leads takes the focus, instead of what had it before. */
+  /** After a choice, the focus goes to the new page instead of the previous element. */
   let hasChosen = false;
 
-  // Names are few enough to be asked for once; keys are searched on the server.
+  // Service and node names are loaded once. Keys are searched on the server.
   $effect(() => {
     if (!open) return;
     text = "";
     hasChosen = false;
-    // Without an answer there are the pages and what was visited before.
+    // If these requests fail, the palette still offers pages and recent items.
     get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value)), () => {});
     get<{ Node: string }[]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
   });
@@ -99,7 +99,7 @@
 
   function named(names: string[], page: string, icon: IconName, wanted: string): Entry[] {
     const found = names.filter((name) => name.toLowerCase().includes(wanted));
-    // What begins with the text comes first.
+    // Prefix matches come first.
     found.sort((a, b) => Number(b.toLowerCase().startsWith(wanted)) - Number(a.toLowerCase().startsWith(wanted)));
     return found.slice(0, SHOWN_MAX).map((name) => ({ id: `${page}/${name}`, title: name, icon, run: open_(router.to(page, name)) }));
   }

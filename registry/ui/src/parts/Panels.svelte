@@ -4,14 +4,14 @@
   import { words } from "../lib/words";
   import PanelFrame from "./PanelFrame.svelte";
 
-  /** What plugins show on a page, each in a frame that may do nothing. */
+  /** The panels that plugins add to a page, each in a sandboxed frame. */
   const { page, subject = "", plugin, without }: {
     page: "overview" | "node" | "service" | "key";
     /** The name of the node, service or key. */
     subject?: string;
     /** Only panels of this plugin. */
     plugin?: string;
-    /** No panels of this plugin: the page itself shows what they do. */
+    /** Omit this plugin's panels, because the page has its own view of that data. */
     without?: string;
   } = $props();
 
@@ -29,7 +29,7 @@
   let all = $state.raw<Panel[]>([]);
   get<Panel[]>("/v1/internal/ui/panels").then(({ value }) => (all = value), () => {});
 
-  /** A frame knows only what the system prefers. */
+  /** A frame sees only the system's theme, so pass the user's choice. */
   const chosen = $derived(theme() === "system" ? undefined : theme());
   const panels = $derived(all.filter((each) => each.Page === page && (!plugin || each.Plugin === plugin) && each.Plugin !== without));
 </script>

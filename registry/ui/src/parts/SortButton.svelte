@@ -4,7 +4,7 @@
   import { words } from "../lib/words";
   import Icon from "./Icon.svelte";
 
-  /** The title of a column: sorts by it, then the other way, then as at first. */
+  /** A column title. Clicks cycle through ascending, descending and the default order. */
   const { column, isNumber = false }: { column: Pick<Column<never>, "id" | "title">; isNumber?: boolean } = $props();
 
   const t = words(

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { router } from "../lib/router.svelte";
 
-  /** What is typed is in the address as `filter`. */
+  /** A search field bound to the URL parameter `filter`. */
   const { label }: { label: string } = $props();
 </script>
 

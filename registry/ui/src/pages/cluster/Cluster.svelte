@@ -9,28 +9,28 @@
   import Members from "./Members.svelte";
   import Plot from "./Plot.svelte";
   import Servers from "./Servers.svelte";
-  import { lags, rates, type Cluster, type Look } from "./servers";
+  import { lags, rates, type Cluster, type Sample } from "./servers";
   import { t } from "./words";
 
-  /** The servers, how they keep up with one another, and the agents around them. */
-  const LOOK_MS = 2000;
+  /** The servers, their replication lag, and the gossip members. */
+  const SAMPLE_MS = 2000;
   const MEMBERS_MS = 10_000;
   /** Half an hour. */
-  const LOOKS_MAX = 900;
+  const SAMPLES_MAX = 900;
 
   const isHome = $derived(router.place.datacenter === agent.datacenter);
 
   const askMembers = async () => (await get<Member[] | null>("/v1/agent/members")).value ?? [];
   const members = new Latest(askMembers, MEMBERS_MS);
 
-  const looks = new Latest<Look[]>(async (signal, before = []) => {
+  const samples = new Latest<Sample[]>(async (signal, before = []) => {
     const { value } = await get<Cluster>("/v1/internal/ui/cluster", {}, { signal });
-    return [...before.slice(1 - LOOKS_MAX), { atS: Date.now() / 1000, cluster: value }];
-  }, LOOK_MS);
+    return [...before.slice(1 - SAMPLES_MAX), { atS: Date.now() / 1000, cluster: value }];
+  }, SAMPLE_MS);
 
-  const cluster = $derived(looks.value?.at(-1)?.cluster);
+  const cluster = $derived(samples.value?.at(-1)?.cluster);
   const followers = $derived(cluster?.Servers.filter((server) => !server.Leader) ?? []);
-  const times = $derived((looks.value ?? []).map((look) => look.atS));
+  const times = $derived((samples.value ?? []).map((sample) => sample.atS));
 </script>
 
 <div class="head"><h1>{t("title")}</h1></div>
@@ -41,9 +41,9 @@
     <Servers {cluster} />
     <div class="columns">
       {#if followers.length}
-        <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(looks.value ?? [], server.ID) }))} />
+        <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(samples.value ?? [], server.ID) }))} />
       {/if}
-      <Plot title={t("ratePlot")} {times} lines={[{ name: "", values: rates(looks.value ?? []) }]} />
+      <Plot title={t("ratePlot")} {times} lines={[{ name: "", values: rates(samples.value ?? []) }]} />
     </div>
   {/if}
   {#if !isHome}

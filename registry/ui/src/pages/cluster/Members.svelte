@@ -28,7 +28,7 @@
       );
   });
 
-  /** What most agents have in common says nothing. */
+  /** Returns the member's tags as `name=value` pairs. */
   const tagsOf = ({ Tags }: Member) =>
     Object.entries(Tags).map(([name, value]) => `${name}=${value}`).join("  ");
 

@@ -14,7 +14,7 @@
   const [LEFT_PX, TOP_PX, BOTTOM_PX] = [44, 12, 126];
   const LABEL_PX = 100;
   const TIME_STEPS_S = [15, 30, 60, 120, 300, 600, 1800];
-  /** Until there is more, the last minutes are shown as empty. */
+  /** The shortest time span that the plot shows. */
   const SPAN_S = 120;
 
   const latest = (values: (number | null)[]) => values.at(-1)?.toLocaleString(language, { maximumFractionDigits: 1 }) ?? "–";

@@ -9,5 +9,5 @@ export interface Member {
 
 const STATUSES = ["failed", "alive", "leaving", "left", "failed"] as const;
 
-/** The API counts: 0 none, 1 alive, 2 leaving, 3 left, 4 failed. */
+/** The API's status codes: 0 none, 1 alive, 2 leaving, 3 left, 4 failed. */
 export const statusOf = (member: Member) => STATUSES[member.Status] ?? "failed";

@@ -1,4 +1,4 @@
-/** The servers as `/v1/internal/ui/cluster` tells of them. */
+/** The servers as `/v1/internal/ui/cluster` reports them. */
 
 export interface Server {
   ID: string;
@@ -9,9 +9,9 @@ export interface Server {
   Leader: boolean;
   AppliedIndex: number;
   CommitIndex: number;
-  /** Entries that the leader has and this server has not. */
+  /** The number of the leader's entries that this server lacks. */
   LagEntries: number;
-  /** Below zero: never. */
+  /** Negative if there was no contact yet. */
   LastContactMs: number;
   Version: string;
 }
@@ -22,8 +22,8 @@ export interface Cluster {
   Servers: Server[];
 }
 
-/** One look at the servers. */
-export interface Look {
+/** The state of the servers at one time. */
+export interface Sample {
   atS: number;
   cluster: Cluster;
 }
@@ -35,17 +35,17 @@ export function tolerance({ Servers }: Cluster): number {
   return Math.max(0, voters.filter((server) => server.Healthy).length - majority);
 }
 
-/** How many entries each server was behind, at each look. */
-export function lags(looks: readonly Look[], id: string): (number | null)[] {
-  return looks.map((look) => look.cluster.Servers.find((server) => server.ID === id)?.LagEntries ?? null);
+/** Returns a server's lag in entries, for each sample. */
+export function lags(samples: readonly Sample[], id: string): (number | null)[] {
+  return samples.map((sample) => sample.cluster.Servers.find((server) => server.ID === id)?.LagEntries ?? null);
 }
 
-/** Changes per second between each look and the one before. */
-export function rates(looks: readonly Look[]): (number | null)[] {
-  const highest = looks.map((look) => Math.max(...look.cluster.Servers.map((server) => server.CommitIndex)));
-  return looks.map((look, at) => {
-    const before = looks[at - 1];
+/** Returns the changes per second between consecutive samples. */
+export function rates(samples: readonly Sample[]): (number | null)[] {
+  const highest = samples.map((sample) => Math.max(...sample.cluster.Servers.map((server) => server.CommitIndex)));
+  return samples.map((sample, at) => {
+    const before = samples[at - 1];
     if (!before) return null;
-    return Math.max(0, (highest[at]! - highest[at - 1]!) / (look.atS - before.atS));
+    return Math.max(0, (highest[at]! - highest[at - 1]!) / (sample.atS - before.atS));
   });
 }

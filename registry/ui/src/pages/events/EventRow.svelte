@@ -4,7 +4,7 @@
   import type { Payload } from "./payload";
   import { t } from "./words";
 
-  /** Events carry no time, so one is shown for those that came while the page was open. */
+  /** Events have no timestamp. The arrival time is shown for events received while the page is open. */
   const { event, payload, isNew }: { event: UserEvent; payload: Payload; isNew: boolean } = $props();
 
   const arrived = new Date();

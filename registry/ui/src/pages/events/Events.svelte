@@ -14,11 +14,11 @@
 
   interface Events {
     list: UserEvent[];
-    /** A hash of 64 bits, which JavaScript's numbers do not hold. */
+    /** A 64-bit hash, too large for a JavaScript number. */
     index: string;
   }
 
-  /** What was fired lately, as it comes. The list has no stream: its read waits for a change. */
+  /** The list of events has no stream, so the page uses blocking reads of this length. */
   const WAIT = "5m";
   const events = new Latest<Events>(async (signal, last) => {
     const query = last && { index: last.index, wait: WAIT };

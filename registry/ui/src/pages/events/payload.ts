@@ -1,4 +1,4 @@
-/** Payloads as people read them. */
+/** Decodes event payloads for display. */
 
 const decoder = new TextDecoder("utf-8", { fatal: true });
 const CONTROL = /[\0-\x08\x0e-\x1f\x7f]/;
@@ -8,7 +8,7 @@ export interface Payload {
   isBinary: boolean;
 }
 
-/** The text that the API sends in Base64, or hexadecimal digits if it is none. */
+/** Decodes Base64 to text, or to hexadecimal digits if the payload is binary. */
 export function payloadOf(base64: string | null): Payload {
   const bytes = Uint8Array.from(atob(base64 ?? ""), (char) => char.charCodeAt(0));
   try {

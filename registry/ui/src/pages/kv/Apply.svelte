@@ -6,14 +6,14 @@
   import { Job } from "./job.svelte";
   import { written } from "./live.svelte";
 
-  /** Shows what would be written, does it, and says how far it is. */
-  const { changes, reason = "", action, isAsked = true, finished }: {
+  /** Previews a bulk write, runs it, and shows its progress. */
+  const { changes, reason = "", action, needsConfirmation = true, finished }: {
     changes: readonly Change[];
     reason?: string;
     /** The button's text. */
     action: string;
-    /** False: begin at once unless something would be overwritten. */
-    isAsked?: boolean;
+    /** If false, starts at once unless a key would be overwritten or skipped. */
+    needsConfirmation?: boolean;
     /** Called at the end if everything was done. */
     finished?: () => void;
   } = $props();
@@ -78,7 +78,7 @@
     if (current.isFinished && !current.refused.length && !current.kept.length) finished?.();
   }
 
-  if (untrack(() => !isAsked && !overwritten && !skipped)) void run();
+  if (untrack(() => !needsConfirmation && !overwritten && !skipped)) void run();
   onDestroy(() => job?.stop());
 </script>
 

@@ -4,7 +4,7 @@
   import type { Editor, Options } from "./code/editor";
   import type { Format } from "./value";
 
-  /** A text with its format's colours, to be read or edited. */
+  /** A viewer or editor with syntax highlighting. */
   const {
     text,
     format,
@@ -20,13 +20,13 @@
     { failed: "无法加载编辑器。请重新加载页面，草稿会保留。" },
   );
 
-  /** Shown until the editor is there. */
+  /** The number of characters shown as plain text while the editor loads. */
   const BEGINNING = 20_000;
 
   let editor = $state.raw<Editor>();
   let hasFailed = $state(false);
 
-  /** A new format takes a new editor. */
+  /** Creates the editor, and creates it again when the format changes. */
   function edit(host: HTMLElement): () => void {
     const wanted = format;
     let isGone = false;

@@ -8,7 +8,7 @@
   import { namesBelow, remove } from "./store";
   import { t } from "./words";
 
-  /** Deletes a key as it was shown, or a folder with all that is in it. */
+  /** Deletes a key if it is unchanged, or a folder with all its keys. */
   const { name, index = 0, close }: { name: string; index?: number; close: () => void } = $props();
 
   const own = words(

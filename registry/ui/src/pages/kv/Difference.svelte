@@ -3,7 +3,7 @@
   import { MediaQuery } from "svelte/reactivity";
   import type { Format } from "./value";
 
-  /** What differs between two texts; the second can be edited if `onEdit` is given. */
+  /** Compares two texts. The second is editable if `onEdit` is given. */
   const {
     before,
     after,
@@ -20,7 +20,7 @@
 
   const isWide = new MediaQuery("min-width: 52rem");
 
-  /** What is edited does not begin anew with each letter; `key` it by what should. */
+  /** An editable view ignores changes of `after`. Wrap it in `{#key}` to reset it. */
   function show(host: HTMLElement): () => void {
     const shown = { label, format, onEdit, text: onEdit ? untrack(() => after) : after };
     const parts = [before, isWide.current] as const;

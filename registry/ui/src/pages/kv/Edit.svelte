@@ -7,8 +7,8 @@
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Code from "./Code.svelte";
-  import type { Told } from "./code/mistakes";
-  import { DraftPlace } from "./drafts";
+  import type { LineProblem } from "./code/mistakes";
+  import { KeyDraft } from "./drafts";
   import { lastPart } from "./names";
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
@@ -17,7 +17,7 @@
   import { bytesOf, FORMATS, formatOf, textOf, type Format } from "./value";
   import { t } from "./words";
 
-  /** Writes a text. Each keystroke is kept as a draft until it is saved or discarded. */
+  /** Edits a text value. Unsaved changes are kept as a draft, except for secrets. */
   const { name, entry, reload }: { name: string; entry: Entry | null; reload: () => Promise<void> } = $props();
 
   const own = words(
@@ -67,14 +67,14 @@
   const savedText = textOf(bytesOf(present?.Value ?? null)) ?? "";
   const firstText = present?.Secret ? "" : savedText;
   const presentFlags = String(present?.Flags ?? 0);
-  const place = untrack(() => new DraftPlace(name));
+  const place = untrack(() => new KeyDraft(name));
   const draft = place.read();
   const base = draft?.base ?? present?.ModifyIndex ?? 0;
 
   let text = $state(draft?.text ?? firstText);
   let flags = $state(draft?.flags ?? presentFlags);
   let format = $state<Format>(untrack(() => formatOf(name, text)));
-  let problem = $state.raw<Told>(null);
+  let problem = $state.raw<LineProblem>(null);
   let isReviewed = $state(false);
   let isFull = $state(false);
   let isRevealed = $state(false);
@@ -94,7 +94,7 @@
 
   function keep(): void {
     if (isDone) return;
-    // Called at the end of the component too, when its derived values are no longer followed.
+    // This also runs during unmounting, when derived values are no longer updated.
     if (differs() && !wantsSecret) isFull = !place.keep({ text, flags, base, time: Date.now() });
     else place.drop();
   }

@@ -8,7 +8,7 @@
   import { settingsOf } from "./plugins";
   import { namesIn } from "./store";
 
-  /** What an application gets after all layers were merged, as the plugin `appconfig` tells it. */
+  /** An application's merged configuration, from the plugin `appconfig`. */
   const { folder, close }: { folder: string; close: () => void } = $props();
 
   const t = words(
@@ -56,7 +56,7 @@
     app = apps.find((name) => folder.startsWith(`${prefix}${name}/`)) ?? apps[0] ?? "";
   }
 
-  loadApps().catch(tell);
+  loadApps().catch(report);
 
   const profiles = $derived(app ? foldersIn(`${prefix}${app}/profile/`) : Promise.resolve([]));
 
@@ -70,11 +70,11 @@
         text = format === "json" ? JSON.stringify(JSON.parse(answer), null, 2) : answer;
         problem = "";
       })
-      .catch((failure) => abort.signal.aborted || tell(failure));
+      .catch((failure) => abort.signal.aborted || report(failure));
     return () => abort.abort();
   });
 
-  function tell(failure: Error): void {
+  function report(failure: Error): void {
     problem = failure.message;
   }
 </script>

@@ -10,7 +10,7 @@
   import { has } from "./plugins";
   import type { Entry } from "./store";
 
-  /** What is known of a key beside its value. */
+  /** The metadata of a key. */
   const { entry, size }: { entry: Entry; size: number } = $props();
 
   const t = words(
@@ -47,7 +47,7 @@
   $effect(() => {
     session = undefined;
     if (!entry.Session) return;
-    // The ID alone is shown if there is no more.
+    // If the request fails, only the session ID is shown.
     get<Session[]>(`/v1/session/info/${entry.Session}`).then(({ value }) => (session = value[0]), () => {});
   });
 

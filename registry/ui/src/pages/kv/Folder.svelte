@@ -27,7 +27,7 @@
   import { bytesOf, download, textOf } from "./value";
   import { t } from "./words";
 
-  /** A folder: what is in it, and what can be done with all of it. */
+  /** The contents and actions of a folder. */
   const { name, tree }: { name: string; tree: Tree } = $props();
 
   const own = words(
@@ -86,7 +86,7 @@
     return textOf(value)?.slice(0, SHOWN_CHARACTERS) ?? t("binary", { size: bytes(value.length) });
   }
 
-  /** As `registry kv export` writes it. */
+  /** Downloads the folder in the format of `registry kv export`, without secret values. */
   async function save(): Promise<void> {
     const entries = await readBelow(name);
     const list = entries.map(({ Key: key, Flags: flags, Value, Secret }) =>

@@ -2,7 +2,7 @@
   import { words } from "../../lib/words";
   import LongList from "../../parts/LongList.svelte";
 
-  /** Bytes as numbers and as the letters that they would be. */
+  /** A hex dump. */
   const { value }: { value: Uint8Array } = $props();
 
   const t = words({ bytes: "Bytes" }, { bytes: "字节" });

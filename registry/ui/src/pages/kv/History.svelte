@@ -9,7 +9,7 @@
   import { bytesOf, formatOf, textOf } from "./value";
   import { t } from "./words";
 
-  /** All versions of a key: what each changed, and a way back to it. */
+  /** Lists, compares and restores the versions of a key. */
   const { name, index }: {
     name: string;
     /** The key's `ModifyIndex`, 0 if there is none. */

@@ -7,7 +7,7 @@
   import { compared, type Change } from "./changes";
   import { isExport, keysOf, keysOfFiles } from "./importing";
 
-  /** Writes keys out of files, after showing what that would change. */
+  /** Imports keys from files, after a preview. */
   const { folder, close }: { folder: string; close: () => void } = $props();
 
   const t = words(
@@ -53,7 +53,7 @@
 
   async function choose(event: Event & { currentTarget: HTMLInputElement }): Promise<void> {
     files = [...(event.currentTarget.files ?? [])];
-    // The keys of an export have their whole names.
+    // An export contains full key names.
     below = kind === "json" && isExport(await content().catch(() => null)) ? "" : folder;
     await plan();
   }

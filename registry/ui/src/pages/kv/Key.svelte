@@ -5,7 +5,7 @@
   import { words } from "../../lib/words";
   import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import { DraftPlace } from "./drafts";
+  import { KeyDraft } from "./drafts";
   import Edit from "./Edit.svelte";
   import History from "./History.svelte";
   import { onChange } from "./live.svelte";
@@ -17,7 +17,7 @@
   import { read, type Entry } from "./store";
   import { bytesOf, textOf } from "./value";
 
-  /** One key: to be read, or with `?edit` to be written. It follows what others write. */
+  /** Shows one key, or edits it with `?edit`. Updates when the key changes. */
   const { name }: { name: string } = $props();
 
   const t = words(
@@ -37,19 +37,19 @@
     },
   );
 
-  /** How the original spells the address of a key. */
+  /** The suffix of key URLs in Consul's UI. */
   const EDIT = "/edit";
 
-  /** null: there is none. */
+  /** null if the key does not exist. */
   let entry = $state.raw<Entry | null>();
-  /** As the user knows it: before others have changed it. */
+  /** The version that the user last acknowledged. */
   let seen = $state.raw<Entry>();
   let problem = $state("");
   let denial = $state("");
   const isText = $derived(!entry || textOf(bytesOf(entry.Value)) !== null);
   const isEditing = $derived(router.place.query.has("edit"));
 
-  /** An answer may come when another key or page is open already. */
+  /** A response may arrive after the user has left this key. */
   let isGone = false;
   onDestroy(() => (isGone = true));
 
@@ -91,7 +91,7 @@
   {:else}
     <div><Path {name} /><h1>{lastPart(name)}</h1></div>
     <Notice icon="kv" title={t("none", { name })}>
-      <p>{new DraftPlace(name).read() ? t("draft") : t("noneAbout")}</p>
+      <p>{new KeyDraft(name).read() ? t("draft") : t("noneAbout")}</p>
       <button class="button" onclick={edit}>{t("create")}</button>
     </Notice>
     {#if has("history")}<History {name} index={0} />{/if}

@@ -7,13 +7,15 @@
   import type { Row, Tree } from "./tree.svelte";
   import { t } from "./words";
 
-  /** The tree of keys. It has the focus itself and names the row that is meant, since only the rows
-   * on the screen are in the page. */
+  /**
+   * The tree of keys. Only visible rows are rendered, so the tree holds the focus and names the
+   * active row with `aria-activedescendant`.
+   */
   const { tree, name }: { tree: Tree; name: string } = $props();
 
   const ROW_PX = 30;
   const SPARE = 10;
-  /** Letters that follow one another within this time are one word. */
+  /** Letters typed within this interval form one search text. */
   const TYPING_MS = 700;
 
   let frame: HTMLElement;
@@ -31,7 +33,7 @@
   $effect(() => {
     active = name;
   });
-  // Its folder may be loaded only after that.
+  // The active row may appear later, when its folder has loaded.
   const isThere = $derived(at >= 0);
   $effect(() => {
     void isThere;
@@ -70,7 +72,7 @@
     event.preventDefault();
   }
 
-  /** To the next row whose label begins with what was typed. */
+  /** Moves to the next row whose label starts with the typed text. */
   function jump(letter: string, time: number): void {
     const isNew = time - typedAt > TYPING_MS;
     typed = isNew ? letter : typed + letter;

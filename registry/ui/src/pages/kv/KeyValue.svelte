@@ -11,7 +11,7 @@
   import Search, { prepareSearch } from "./Search.svelte";
   import { Tree } from "./tree.svelte";
 
-  /** The tree or what was searched for, and beside it the folder or key that is open. */
+  /** The key tree or the search results, next to the open folder or key. */
   const { name }: { name: string } = $props();
 
   const t = words(
@@ -32,7 +32,7 @@
   const search = $derived(router.place.query.get("search") ?? "");
   let results = $state<Search>();
 
-  /** On a phone, what was found takes the place of what is open. */
+  /** On a phone, the search results replace the open folder or key. */
   let isSearching = $state(false);
   $effect(() => {
     void name;

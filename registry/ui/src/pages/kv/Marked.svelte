@@ -1,5 +1,5 @@
 <script lang="ts">
-  /** A text in which each place that has the searched part is marked. */
+  /** Highlights each occurrence of `part` in a text. */
   const { text, part }: { text: string; part: string } = $props();
 
   const pattern = $derived(part.replace(/[\\^$.*+?()[\]{}|/]/g, "\\$&"));

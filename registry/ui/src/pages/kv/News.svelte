@@ -4,13 +4,13 @@
   import { words } from "../../lib/words";
   import Notice from "../../parts/Notice.svelte";
   import Difference from "./Difference.svelte";
-  import { DraftPlace } from "./drafts";
+  import { KeyDraft } from "./drafts";
   import type { Entry } from "./store";
   import { bytesOf, formatOf, textOf } from "./value";
 
-  /** What the reader should know: an own draft, or that others have changed the key meanwhile. */
+  /** Notices about a key: an unsaved draft, or a change by another user. */
   const { seen, entry, edit, take }: {
-    /** As the reader knows it. */
+    /** The version that the user last acknowledged. */
     seen: Entry;
     entry: Entry;
     edit: () => void;
@@ -40,7 +40,7 @@
     },
   );
 
-  const place = untrack(() => new DraftPlace(entry.Key));
+  const place = untrack(() => new KeyDraft(entry.Key));
   let draft = $state.raw(place.read());
   let isShown = $state(false);
   const isSecret = $derived(seen.Secret || entry.Secret);

@@ -3,7 +3,7 @@
   import { placeOf } from "./places";
   import { t } from "./words";
 
-  /** Where a key or folder is: the folders above it, each a link. */
+  /** Links to the parent folders of a key or folder. */
   const { name }: { name: string } = $props();
 </script>
 

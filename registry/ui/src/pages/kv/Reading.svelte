@@ -22,12 +22,12 @@
   import Value from "./Value.svelte";
   import { t } from "./words";
 
-  /** A key as it is now, and what can be done with it. */
+  /** The value and actions of a key. */
   const { entry, seen, take, edit }: {
     entry: Entry;
-    /** As the user knows it. */
+    /** The version that the user last acknowledged. */
     seen: Entry;
-    /** The user has taken note of `entry`. */
+    /** Called when the user acknowledges `entry`. */
     take: () => void;
     edit: () => void;
   } = $props();
@@ -71,7 +71,7 @@
     { title: own("upload"), icon: "upload", run: () => (dialog = "replace") },
     { title: t("delete"), icon: "trash", run: () => (dialog = "delete") },
   ]);
-  /** These are not known by their icons. */
+  /** These actions have text labels, because their icons are not obvious. */
   const named: Action[] = [
     { title: own("rename"), icon: "next", run: () => (dialog = "move") },
     { title: own("copy"), icon: "folder", run: () => (dialog = "copy") },

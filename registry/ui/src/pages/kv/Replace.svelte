@@ -7,7 +7,7 @@
   import { write, type Entry } from "./store";
   import { bytesOf } from "./value";
 
-  /** Makes a file of the user the value of a key. */
+  /** Replaces the value of a key with an uploaded file. */
   const { entry, close }: { entry: Entry; close: () => void } = $props();
 
   const t = words(

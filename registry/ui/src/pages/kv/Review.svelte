@@ -4,7 +4,7 @@
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import type { Told } from "./code/mistakes";
+  import type { LineProblem } from "./code/mistakes";
   import Difference from "./Difference.svelte";
   import { written } from "./live.svelte";
   import { write, type Entry } from "./store";
@@ -12,8 +12,8 @@
   import { t } from "./words";
 
   /**
-   * What will change, before it is saved. It is saved only over the version that is shown: if
-   * another came first, that one is shown, and the user decides again.
+   * Shows the difference and saves with check-and-set. After a conflict it shows the newer version,
+   * and the user decides again.
    */
   let { text = $bindable(), name, entry, base, flags, format, problem, secret, isRevealed, reload, close, finish }: {
     text: string;
@@ -22,7 +22,7 @@
     base: number;
     flags: string;
     format: Format;
-    problem: Told;
+    problem: LineProblem;
     secret: boolean;
     /** The user has asked to see the saved secret. */
     isRevealed: boolean;
@@ -68,14 +68,14 @@
     },
   );
 
-  /** The version that is compared with, and saved over. */
+  /** The stored version that is compared and replaced. */
   let shown = $state.raw(untrack(() => entry));
   let reason = $state("");
   let isSaving = $state(false);
   let failure = $state("");
 
   const before = $derived(textOf(bytesOf(shown?.Value ?? null)) ?? "");
-  /** Compared once for each version: the editor stays while the text is being changed. */
+  /** Computed once per version, so that the editor stays mounted during typing. */
   const isSame = $derived(!!shown && before === untrack(() => text));
   const isConflict = $derived((shown?.ModifyIndex ?? 0) !== base);
 

@@ -17,7 +17,7 @@
   import Marked from "./Marked.svelte";
   import { placeOf } from "./places";
 
-  /** What has the text in its name or value. The server searches, so any number of keys will do. */
+  /** The keys whose name or value contains the text. The server does the search. */
   const { text, name }: { text: string; name: string } = $props();
 
   const t = words(
@@ -72,7 +72,7 @@
     links[links.indexOf(document.activeElement as HTMLAnchorElement) + step]?.focus();
   }
 
-  /** From the text field into the list. */
+  /** Moves the focus to the first result. */
   export function enter(): void {
     list?.querySelector("a")?.focus();
   }

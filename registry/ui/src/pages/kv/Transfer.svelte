@@ -84,7 +84,7 @@
 
 <Dialog title={own(isMove ? "move" : "copy", { name })} bind:open={() => true, (isOpen) => isOpen || close()}>
   {#if changes}
-    <Apply {changes} {reason} action={own(isMove ? "goMove" : "goCopy")} isAsked={false} {finished} />
+    <Apply {changes} {reason} action={own(isMove ? "goMove" : "goCopy")} needsConfirmation={false} {finished} />
   {:else}
     <form class="stack" {onsubmit}>
       <label>{own("to")}<input class="mono" bind:value={wanted} required spellcheck="false" autocapitalize="off" /></label>

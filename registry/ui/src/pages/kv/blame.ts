@@ -1,4 +1,4 @@
-/** Who wrote each line of a value: found by going through its versions. */
+/** Finds the author of each line of a value by comparing its versions. */
 
 import { language } from "../../lib/words";
 import { authorOf, versionsOf, type Version } from "./history";
@@ -7,7 +7,7 @@ import { bytesOf, textOf } from "./value";
 export async function blame(key: string, index: number): Promise<string[]> {
   const [{ diff }, versions] = await Promise.all([import("@codemirror/merge"), versionsOf(key, index)]);
   const letters = new Map<string, string>();
-  /** A letter for each line, so that texts are compared line by line. */
+  /** Maps each line to one character, so that the character diff compares lines. */
   const shorten = (text: string): string =>
     text
       .split(/\r?\n/)

@@ -1,4 +1,4 @@
-/** What writing many keys would change. */
+/** Plans a bulk write. */
 
 import { namesBelow, readAll, type Entry } from "./store";
 
@@ -9,7 +9,7 @@ export interface Wanted {
   flags: number | string;
   /** With an empty `value`: a secret whose value is unknown. */
   secret?: boolean;
-  /** What is deleted once it was copied here. */
+  /** For a move: the entry to delete after copying. */
   source?: Entry;
 }
 
@@ -33,14 +33,14 @@ export function kindOf(change: Change): Kind {
   return isWritten(change, change.present) ? "same" : "changed";
 }
 
-/** Compares with what is there now. */
+/** Adds the stored entry, if any, to each wanted key. */
 export async function compared(wanted: readonly Wanted[]): Promise<Change[]> {
   const names = new Set(await namesBelow(commonStart(wanted.map(({ key }) => key))));
   const present = await readAll(wanted.map(({ key }) => key).filter((key) => names.has(key)));
   return wanted.map((each) => ({ ...each, present: present.get(each.key) }));
 }
 
-/** The folder that all keys are in; "" also for a single one at the top. */
+/** Returns the deepest folder that contains all keys, or "" for the root. */
 function commonStart(keys: readonly string[]): string {
   let start = keys[0] ?? "";
   for (const key of keys) while (!key.startsWith(start)) start = start.slice(0, -1);

@@ -1,4 +1,4 @@
-/** Texts that were not saved yet. They survive a reload of the page. */
+/** Unsaved edits. They survive a reload only if access control is off. */
 
 import { identity } from "../../lib/access/identity.svelte";
 import { router } from "../../lib/router.svelte";
@@ -6,15 +6,15 @@ import { router } from "../../lib/router.svelte";
 export interface Draft {
   text: string;
   flags: string;
-  /** The `ModifyIndex` of what was edited, 0 for a new key. */
+  /** The `ModifyIndex` of the edited version, 0 for a new key. */
   base: number;
   time: number;
 }
 
 const prefix = (): string => `registry.draft.${router.place.datacenter}/`;
 
-/** The draft of one key. It stays with that key, whatever page is open when it is kept. */
-export class DraftPlace {
+/** The draft of one key, bound to the datacenter and identity at the time of construction. */
+export class KeyDraft {
   readonly #name: string;
   readonly #store = identity().store(sessionStorage);
 
@@ -27,7 +27,7 @@ export class DraftPlace {
     return text === undefined ? null : (JSON.parse(text) as Draft);
   }
 
-  /** Returns whether the browser had room for it. */
+  /** Stores the draft. Returns false if the storage is full. */
   keep(draft: Draft): boolean {
     try {
       this.#store.set(this.#name, JSON.stringify(draft));

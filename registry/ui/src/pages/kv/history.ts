@@ -1,4 +1,4 @@
-/** What the plugin `history` knows of a key. */
+/** The client of the plugin `history`. */
 
 import { get, path, send } from "../../lib/api";
 
@@ -10,7 +10,7 @@ export interface Version {
   /** The history keeps no secret values. */
   Secret?: boolean;
   Value: string | null;
-  /** Who wrote it: the name that was given to an auth method, and the address. */
+  /** The author's name from an auth method. `Client` is the author's address. */
   Identity: string;
   Client: string;
   Reason: string;
@@ -18,7 +18,7 @@ export interface Version {
 
 const VERSIONS_MAX = 100;
 
-/** The history has a write a moment after the key has it. */
+/** The history records a write with a short delay. */
 const TRIES_MAX = 10;
 const PAUSE_MS = 200;
 

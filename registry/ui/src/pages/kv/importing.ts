@@ -10,13 +10,13 @@ interface Exported {
   secret?: boolean;
 }
 
-/** What `registry kv export` writes: its names are whole ones. */
+/** Recognizes the format of `registry kv export`. */
 export const isExport = (content: unknown): content is Exported[] =>
   Array.isArray(content) && content.every((each) => typeof each?.key === "string");
 
 /**
- * The keys of an export or of an object, in which objects are folders, texts are values as they
- * are, and everything else is a value in JSON. Null if it is neither.
+ * Returns the keys of an export or a JSON object, or null for other content. Nested objects
+ * become folders, strings stay unchanged, and other values are stored as JSON.
  */
 export function keysOf(content: unknown, below: string): Wanted[] | null {
   if (isExport(content)) {
@@ -32,7 +32,7 @@ export function keysOf(content: unknown, below: string): Wanted[] | null {
   });
 }
 
-/** Each file is a key. Hidden ones are none. */
+/** Returns one key per file. Hidden files are skipped. */
 export function keysOfFiles(files: readonly File[], below: string): Promise<Wanted[]> {
   const named = files.map((file) => ({ file, name: file.webkitRelativePath || file.name }));
   const seen = named.filter(({ name }) => !/(^|\/)\./.test(name));

@@ -1,7 +1,6 @@
 /**
- * Writes many keys in transactions, checks that they are there, and then deletes the originals of
- * those that were moved. It can be stopped and goes on where it was. A key that others change
- * meanwhile is left as it is.
+ * Writes many keys in transactions, verifies them, and then deletes the sources of moved keys. A
+ * job can be stopped and resumed. Keys that other clients change meanwhile are skipped.
  */
 
 import { isWritten, kindOf, type Change } from "./changes";
@@ -17,9 +16,9 @@ export class Job {
   isRunning = $state(false);
   isFinished = $state(false);
   failure = $state("");
-  /** Targets that others have written: nothing was copied there. */
+  /** Targets that were not written, because another client wrote them first. */
   readonly refused = $state<string[]>([]);
-  /** Originals that others have changed or hold a lock on: they are still there, and copied. */
+  /** Sources that were copied but not deleted, because they changed or are locked. */
   readonly kept = $state<string[]>([]);
   #toWrite: Change[];
   #toDelete: Change[];
@@ -66,7 +65,7 @@ export class Job {
         Verb: "cas", Key: key, Value: value, Flags: flags, Secret: secret, Index: present?.ModifyIndex ?? 0,
       }));
     }
-    // Says it also if an answer was lost, and the work is now done again.
+    // Reading back also gives the right result for a retry after a lost response.
     const found = await readAll(changes.map(({ key }) => key));
     const isStored = (change: Change, entry = found.get(change.key)) =>
       entry?.Secret && !entry.Value ? accepted.includes(change) : isWritten(change, entry);
@@ -89,7 +88,7 @@ export class Job {
     this.#toDelete.splice(0, changes.length);
   }
 
-  /** Carries out what fits; the rest is found out by looking. */
+  /** Repeats the transaction without the rejected operations. Returns the applied changes. */
   async #transact(changes: Change[], operation: (change: Change) => Operation): Promise<Change[]> {
     for (let rest = changes; rest.length; ) {
       const { refused } = await transact(rest.map(operation), this.reason);
@@ -100,7 +99,7 @@ export class Job {
   }
 }
 
-/** As many as one transaction takes, and one at least. */
+/** Returns the first changes that fit into one transaction, at least one. */
 function part(changes: readonly Change[]): Change[] {
   let size = 0;
   const end = changes.findIndex(

@@ -1,4 +1,4 @@
-/** Which keys change while the page is open. */
+/** Notifies components of changed keys. */
 
 import { follow } from "../../lib/stream.svelte";
 
@@ -13,17 +13,17 @@ export function followKeys(): void {
     { keys: "names:" },
     {
       index: "now",
-      onConnect: () => tell(null, true),
-      onReset: () => tell(null, true),
+      onConnect: () => notify(null, true),
+      onReset: () => notify(null, true),
       onChange: (_, key, value) => {
-        keys.items.delete(key); // each part of the page keeps what it shows
-        tell(key, value !== null);
+        keys.items.delete(key); // each component keeps its own data
+        notify(key, value !== null);
       },
     },
   );
 }
 
-/** Hears of changes while the component that calls it is there. */
+/** Subscribes to changes while the calling component is mounted. */
 export function onChange(listener: Listener): void {
   $effect(() => {
     listeners.add(listener);
@@ -31,9 +31,9 @@ export function onChange(listener: Listener): void {
   });
 }
 
-function tell(key: string | null, isThere: boolean, isOwn = false): void {
+function notify(key: string | null, isThere: boolean, isOwn = false): void {
   for (const each of listeners) each(key, isThere, isOwn);
 }
 
-/** Says that this page has written a key or deleted it, so that it is seen at once. */
-export const written = (key: string | null, isThere = true): void => tell(key, isThere, true);
+/** Announces this page's own write or deletion, without waiting for the stream. */
+export const written = (key: string | null, isThere = true): void => notify(key, isThere, true);

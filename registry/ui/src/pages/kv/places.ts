@@ -1,4 +1,4 @@
-/** Addresses of keys and folders. What was searched for stays beside them. */
+/** URLs of keys and folders. They keep the current search. */
 
 import { router } from "../../lib/router.svelte";
 

@@ -4,11 +4,11 @@ import { SvelteMap } from "svelte/reactivity";
 import { readAll, type Entry } from "./store";
 
 export class Previews {
-  /** null: it was not there. */
+  /** null if the key does not exist. */
   readonly #known = new SvelteMap<string, Entry | null>();
   readonly #wanted = new Set<string>();
 
-  /** What is known; asks for it if nothing is. */
+  /** Returns the cached entry, or undefined while it loads. */
   of(key: string): Entry | null | undefined {
     const found = this.#known.get(key);
     if (found === undefined && !this.#wanted.has(key)) {
@@ -20,7 +20,7 @@ export class Previews {
 
   async #read(): Promise<void> {
     const keys = [...this.#wanted];
-    // Without an answer there are only names.
+    // If the request fails, only the names are shown.
     const found = await readAll(keys).catch(() => new Map<string, Entry>());
     for (const key of keys) {
       this.#wanted.delete(key);
@@ -29,7 +29,7 @@ export class Previews {
     if (this.#wanted.size) void this.#read();
   }
 
-  /** Reads it again if it is shown. */
+  /** Reloads the entry if it is cached. */
   async refresh(key: string): Promise<void> {
     if (!this.#known.has(key)) return;
     const found = await readAll([key]).catch(() => null);

@@ -8,7 +8,7 @@ export interface Entry {
   Key: string;
   /** In base64; null if it is empty. */
   Value: string | null;
-  /** 64 bits: a text if a number of JavaScript cannot hold it. */
+  /** 64 bits. A string if it is too large for a JavaScript number. */
   Flags: number | string;
   /** The session that holds the lock. */
   Session?: string;
@@ -28,7 +28,7 @@ export interface Operation {
   Secret?: boolean;
 }
 
-/** The most that one transaction takes. */
+/** The maximum number of operations in a transaction. */
 export const OPERATIONS_MAX = 64;
 
 const NOT_FOUND = 404;
@@ -42,7 +42,7 @@ const t = words(
 const decode = (text: string) => JSON.parse(text.replace(/"Flags": ?(\d{16,})/g, '"Flags":"$1"'));
 const encode = (value: unknown) => JSON.stringify(value).replace(/"Flags":"(\d+)"/g, '"Flags":$1');
 
-/** Throws for a key that a browser would make another one of: it cuts `.` and `..` out of paths. */
+/** Returns the key's URL. Throws for `.` and `..` segments, which browsers remove from paths. */
 function place(key: string): string {
   if (/(^|\/)\.\.?(\/|$)/.test(key)) throw new ApiError(0, t("dots", { key }));
   return `/v1/kv/${path(key)}`;
@@ -61,7 +61,7 @@ async function find<T>(key: string, query: Query, none: T): Promise<T> {
 export const read = async (key: string): Promise<Entry | null> =>
   (await find<Entry[]>(key, {}, []))[0] ?? null;
 
-/** All entries whose keys begin so. */
+/** Returns all entries with this prefix. */
 export const readBelow = (prefix: string): Promise<Entry[]> => find(prefix, { recurse: true }, []);
 
 export const namesBelow = (prefix: string): Promise<string[]> => find(prefix, { keys: true }, []);
@@ -72,9 +72,7 @@ export async function namesIn(folder: string): Promise<string[]> {
   return names.filter((name) => name !== folder);
 }
 
-/**
- * Writes a key if it is still as of the index `cas`, 0: if there is none. Returns whether it was.
- */
+/** Writes a key if its `ModifyIndex` is `cas` (0: a new key). Returns whether it was written. */
 export async function write(
   key: string,
   value: Uint8Array<ArrayBuffer>,
@@ -85,13 +83,13 @@ export async function write(
   return (await response.text()).trim() === "true";
 }
 
-/** Deletes a key if it is still as of the index `cas`, or a folder with everything in it. */
+/** Deletes a key if its `ModifyIndex` is `cas`, or with "all" a whole folder. */
 export async function remove(name: string, cas: number | "all"): Promise<boolean> {
   const response = await request("DELETE", place(name), cas === "all" ? { recurse: true } : { cas });
   return (await response.text()).trim() === "true";
 }
 
-/** Carries out all operations or none; then returns the places of those that do not fit. */
+/** Applies all operations or none. `refused` has the positions of the conflicting ones. */
 export async function transact(
   operations: Operation[],
   reason = "",
@@ -111,7 +109,7 @@ export async function transact(
   }
 }
 
-/** These keys as they are now; those that are not there are left out. */
+/** Reads these keys. Missing keys are left out. */
 export async function readAll(keys: readonly string[]): Promise<Map<string, Entry>> {
   const found = new Map<string, Entry>();
   for (let first = 0; first < keys.length; first += OPERATIONS_MAX) {

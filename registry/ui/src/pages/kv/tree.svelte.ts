@@ -12,16 +12,16 @@ export interface Row {
   isOpen: boolean;
   /** 1 at the top. */
   level: number;
-  /** Where it is among those beside it, from 1. */
+  /** The position among its siblings, from 1. */
   position: number;
   count: number;
 }
 
-/** Changes within this time are one reason to load a folder again. */
+/** Changes within this interval cause a single reload of a folder. */
 const MERGED_MS = 250;
 
 export class Tree {
-  /** What is in the folders that were loaded. */
+  /** The children of each loaded folder. */
   readonly folders = new SvelteMap<string, ReadonlySet<string>>();
   readonly open = new SvelteSet<string>();
   problem = $state("");
@@ -57,7 +57,7 @@ export class Tree {
     }
   }
 
-  /** A folder without keys is none, which the folder above has to show. */
+  /** Removes an empty folder and reloads its parent. */
   #forget(folder: string): void {
     this.open.delete(folder);
     this.folders.delete(folder);
@@ -83,13 +83,13 @@ export class Tree {
     }
   }
 
-  /** Opens what a key or folder is in. */
+  /** Expands the folders that lead to a key or folder. */
   reveal(name: string): void {
     for (const folder of above(name)) this.toggle(folder, true);
     if (name && isFolder(name)) this.toggle(name, true);
   }
 
-  /** Takes note that a key was written or deleted; null: anything may have changed. */
+  /** Handles a written or deleted key. null reloads all folders. */
   take(key: string | null, isThere: boolean): void {
     if (key === null) {
       for (const folder of this.folders.keys()) void this.#loadSoon(folder);

@@ -1,4 +1,4 @@
-/** Values: bytes, which mostly are text in some format. */
+/** Conversions of values between Base64, bytes and text. */
 
 export type Format = "json" | "yaml" | "toml" | "hcl" | "plain";
 export const FORMATS: readonly Format[] = ["json", "yaml", "toml", "plain"];
@@ -18,7 +18,7 @@ export function base64Of(bytes: Uint8Array): string {
 
 export const encoded = (text: string): Uint8Array<ArrayBuffer> => new TextEncoder().encode(text);
 
-/** The text that these bytes are, or null if they are none. */
+/** Decodes UTF-8 text. Returns null for binary data. */
 export function textOf(bytes: Uint8Array): string | null {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
@@ -30,7 +30,7 @@ export function textOf(bytes: Uint8Array): string | null {
 
 const ENDINGS: Record<string, Format> = { json: "json", yaml: "yaml", yml: "yaml", toml: "toml" };
 
-/** By the end of the key, else by what the text looks like. */
+/** Guesses the format from the key's extension, else from the content. */
 export function formatOf(key: string, text: string): Format {
   const named = ENDINGS[key.slice(key.lastIndexOf(".") + 1).toLowerCase()];
   if (named) return named;
@@ -49,7 +49,7 @@ function isJson(text: string): boolean {
   }
 }
 
-/** What ends each line, to be kept when the text is edited. */
+/** Returns the text's line ending, which editing preserves. */
 export const lineEndOf = (text: string): string =>
   /\r\n/.test(text) && !/(^|[^\r])\n|\r(?!\n)/.test(text) ? "\r\n" : "\n";
 

@@ -1,6 +1,6 @@
 import { words } from "../../lib/words";
 
-/** What several parts of the page say; the others have their own texts. */
+/** Texts that several components of this page share. */
 export const t = words(
   {
     title: "Key/Value",

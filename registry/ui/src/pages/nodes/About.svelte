@@ -8,7 +8,7 @@
   import { tripsToServers } from "./trips";
   import { t } from "./words";
 
-  /** What a node is and how far away. */
+  /** The properties of a node and its round-trip times. */
   const { node }: { node: Node } = $props();
 
   const name = $derived(node.Node);

@@ -20,7 +20,7 @@
 
   const { name }: { name: string } = $props();
 
-  // The page is made anew for each node.
+  // The component is created again for each node.
   const topic = untrack(() => `node:${name}`);
   const { found, sessions, locks } = follow<{ found: Node; sessions: Session[]; locks: Locks }>({
     found: topic,

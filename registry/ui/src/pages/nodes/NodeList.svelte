@@ -17,7 +17,7 @@
 
   interface Row {
     node: Node;
-    /** Of the node itself; services that fail are counted beside it. */
+    /** The health of the node's own checks. Failing services are counted separately. */
     health: Health;
     agent: Agent;
     isServer: boolean;
@@ -51,7 +51,7 @@
   const byServices: Column<Row> = { id: "services", title: t("services"), compare: (a, b) => a.services - b.services };
   const byAgent: Column<Row> = { id: "agent", title: t("agent"), compare: (a, b) => AGENTS.indexOf(a.agent) - AGENTS.indexOf(b.agent) };
 
-  // Sorting takes longer than finding, so it waits for neither filter.
+  // Sort before filtering, so that typing does not repeat the slower sort.
   const sort = $derived(chosenOrder());
   const rows = $derived(inOrder(nodes.values.map(rowOf), [byHealth, byName, byAddress, byServices, byAgent], sort));
   const fitting = $derived.by(() => {

@@ -2,7 +2,7 @@
   import Node from "./Node.svelte";
   import NodeList from "./NodeList.svelte";
 
-  /** `/ui/DC/nodes` and `/ui/DC/nodes/NAME`; the original adds the tab that is open. */
+  /** `/ui/DC/nodes` and `/ui/DC/nodes/NAME`. URLs of Consul's UI also end with a tab name. */
   const { name }: { name: string } = $props();
 
   const TABS = /\/(health-checks|service-instances|rtt|lock-sessions|metadata)$/;

@@ -8,12 +8,12 @@
   import LongList from "../../parts/LongList.svelte";
   import { t } from "./words";
 
-  /** The services on a node; each leads to its instance here. */
+  /** The services on a node, each linked to its instance. */
   const { node }: { node: Node } = $props();
 
   const rows = $derived(
     node.Services.map((service) => {
-      // A service counts as failing with its node.
+      // A failing node check also fails the service.
       const checks = node.Checks.filter((each) => !each.ServiceID || each.ServiceID === service.ID);
       return { service, health: healthOf(checks), output: worstFirst(checks)[0]?.Output ?? "" };
     }).sort(

@@ -4,7 +4,7 @@
   import { nameOf, NO_LOCKS, type Locks, type Session } from "../sessions/session";
   import { t } from "./words";
 
-  /** The sessions of a node, and what others cannot lock because of them. */
+  /** The sessions of a node and their locks. */
   const { sessions, locks }: { sessions: Session[]; locks: (session: string) => Locks | undefined } = $props();
 </script>
 

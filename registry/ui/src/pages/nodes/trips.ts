@@ -25,7 +25,7 @@ function seconds(a: Coordinate, b: Coordinate): number {
   return adjusted > 0 ? adjusted : raw;
 }
 
-/** From a node to each server, as far as both are known; the nearest first. */
+/** Returns the known round-trip times from a node to the servers, shortest first. */
 export async function tripsToServers(node: string): Promise<Trip[]> {
   const from = await coordinateOf(node);
   if (!from) return [];

@@ -6,7 +6,7 @@
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
-  /** How much there is, and what part of it has failing checks, once that is known. */
+  /** The totals, with the share of failing services and nodes. */
   const { summary, found }: { summary: Summary; found: Trouble[] | null } = $props();
 
   const failing = (icon: IconName, tone: Trouble["tone"]) =>

@@ -3,7 +3,7 @@
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
-  /** Whether anything is to be done, in one sentence. */
+  /** Summarizes the problems in one sentence. */
   const { found, isKnown, isPartial }: { found: Trouble[]; isKnown: boolean; isPartial: boolean } = $props();
 
   const kind = $derived(!isKnown ? "loading" : found.length ? "attention" : "fine");

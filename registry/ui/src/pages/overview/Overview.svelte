@@ -13,7 +13,7 @@
   import { troubles } from "./troubles";
   import { t } from "./words";
 
-  /** What is wrong now, and how much there is. */
+  /** Current problems and totals. */
   const now = new Now();
   const found = $derived(troubles(now));
   const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));

@@ -6,7 +6,7 @@
 
   const { found }: { found: Trouble[] } = $props();
 
-  /** Checks shown of each; its page has them all. */
+  /** The maximum number of checks shown per problem. */
   const LINES_MAX = 3;
   const STEP = 25;
   let shown = $state(STEP);

@@ -1,4 +1,4 @@
-/** What the overview shows: failing checks as they change, and figures that follow them. */
+/** The data of the overview: failing checks from the stream, and totals reloaded after changes. */
 
 import { untrack } from "svelte";
 import { SvelteMap } from "svelte/reactivity";
@@ -41,7 +41,7 @@ export interface Servers {
   Leader: string;
 }
 
-/** What the agent has noticed over time. */
+/** Flapping checks and settings that need a restart. */
 export interface Noticed {
   Flapping: {
     Node: string;
@@ -54,7 +54,7 @@ export interface Noticed {
   WaitsForRestart: string[];
 }
 
-/** Figures are asked for at most this often. */
+/** The minimum interval between requests for the totals. */
 const PAUSE_MS = 2000;
 
 const isFailing = (check: Check) => check.Status === "critical" || check.Status === "warning";
@@ -67,10 +67,10 @@ export class Now {
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
   noticed = $state.raw<Noticed | null>(null);
-  /** The servers answer nothing, for this reason. */
+  /** The error text while the servers do not answer. */
   outage = $state("");
 
-  /** Nodes whose checks came by the stream while others were loaded. */
+  /** Nodes that the stream updated during a load. The load must not overwrite them. */
   #fresh = new Set<string>();
   #timer: ReturnType<typeof setTimeout> | undefined;
 
@@ -87,7 +87,7 @@ export class Now {
         },
       },
     );
-    // Not only when the stream is there: it takes a moment, and without a leader there is none.
+    // Do not wait for the stream: it takes time to connect, and needs a leader.
     void this.#load();
     $effect(() => {
       void connection.condition;
@@ -107,7 +107,7 @@ export class Now {
     this.#fresh.clear();
     const ask = (state: string) => get<Check[]>(`/v1/health/state/${state}`);
     const found = await Promise.all([ask("critical"), ask("warning")]).catch(() => null);
-    if (!found) return; // the stream says why
+    if (!found) return; // the stream reports the error
     const byNode = grouped(found.flatMap(({ value }) => value), (check) => check.Node.toLowerCase());
     for (const node of [...this.failing.keys(), ...byNode.keys()]) {
       if (this.#fresh.has(node)) continue;

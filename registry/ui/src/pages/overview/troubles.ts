@@ -1,4 +1,4 @@
-/** What is wrong, as one list: the most urgent first, each with the page where it is repaired. */
+/** Lists all problems, most urgent first, each with a link to its page. */
 
 import { grouped } from "../../lib/groups";
 import { worst } from "../../lib/health";

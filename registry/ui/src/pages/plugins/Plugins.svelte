@@ -10,7 +10,7 @@
   import { t } from "./words";
 
   const PAUSE_MS = 5000;
-  /** Those that want attention first. */
+  /** Plugins with problems come first. */
   const ORDER: State[] = ["alone", "restart", "failed", "fine"];
 
   const plugins = new Latest(async (signal) => {

@@ -1,4 +1,4 @@
-/** A plugin as `/v1/agent/plugins` tells of it. */
+/** A plugin as `/v1/agent/plugins` reports it. */
 export interface Plugin {
   Name: string;
   Version: string;
@@ -10,9 +10,9 @@ export interface Plugin {
   Calls: number;
   TimeMs: number;
   Outstanding: number;
-  /** As they are in force; secrets are hidden. */
+  /** The effective settings, with secrets hidden. */
   Settings: Record<string, unknown> | null;
-  /** Hooks that are not called for so many seconds. */
+  /** Suspended hooks, with the remaining seconds. */
   LeftAlone: Record<string, number>;
 }
 

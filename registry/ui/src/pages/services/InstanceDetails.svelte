@@ -10,7 +10,7 @@
   import type { Row } from "./instance";
   import { t } from "./words";
 
-  /** All about one instance: what its checks say, what it is, why it is there, what can be done. */
+  /** The checks, properties, origin and actions of an instance. */
   const { row, ask }: { row: Row; ask: (task: Task) => void } = $props();
 
   const { Node, Service, Checks } = $derived(row.instance);

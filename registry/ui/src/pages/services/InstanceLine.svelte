@@ -13,7 +13,7 @@
   const paused = $derived(maintenance(Checks, Service.ID) ?? maintenance(Checks));
   const worst = $derived(worstFirst(Checks)[0]);
   const isFailing = $derived(row.health === "critical" || row.health === "warning");
-  /** What is wrong, in one line; else what tells it from the others. */
+  /** One line: the instance's problem, or else its distinguishing details. */
   const about = $derived(
     paused
       ? `${paused.Name}: ${paused.Notes}`

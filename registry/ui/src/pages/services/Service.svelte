@@ -31,7 +31,7 @@
   const { name }: { name: string } = $props();
 
   const marks = new Marks();
-  // The page is made anew for each service.
+  // The component is created again for each service.
   const topic = untrack(() => `service:${name}`);
   const { service } = follow<{ service: Instance[] }>({ service: topic }, { onChange: mark });
 
@@ -52,7 +52,7 @@
   let task = $state.raw<Task | null>(null);
   const ask = (asked: Task) => (task = asked);
 
-  /** The palette offers what can be done about this many instances: those that fail or are unfolded. */
+  /** The palette offers actions for at most this many failing or expanded instances. */
   const REPAIRED_MAX = 5;
   const repaired = $derived(
     shown.filter((row) => row.health === "critical" || row.health === "warning" || open.includes(row.id)).slice(0, REPAIRED_MAX),

@@ -27,7 +27,7 @@
   const byName: Column<Row> = { id: "name", title: t("name"), compare: (a, b) => collator.compare(a.service.Name, b.service.Name) };
   const byInstances: Column<Row> = { id: "instances", title: t("instances"), compare: (a, b) => a.service.InstanceCount - b.service.InstanceCount };
 
-  // Sorting takes longer than finding, so it waits for neither filter.
+  // Sort before filtering, so that typing does not repeat the slower sort.
   const sort = $derived(chosenOrder());
   const rows = $derived(inOrder(services.values.map(rowOf), [byHealth, byName, byInstances], sort));
   const fitting = $derived.by(() => {

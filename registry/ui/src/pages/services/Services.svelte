@@ -2,7 +2,7 @@
   import ServiceList from "./ServiceList.svelte";
   import Service from "./Service.svelte";
 
-  /** `/ui/DC/services` and `/ui/DC/services/NAME`; the original adds the tab that is open. */
+  /** `/ui/DC/services` and `/ui/DC/services/NAME`. URLs of Consul's UI also end with a tab name. */
   const { name }: { name: string } = $props();
 
   const TABS = /\/(instances|intentions|routing|tags|topology)$/;

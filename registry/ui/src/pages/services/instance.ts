@@ -2,13 +2,13 @@ import { endpoint, healthOf, type Instance } from "../../lib/catalog";
 import { searchable } from "../../lib/filter";
 import type { Health } from "../../lib/health";
 
-/** An instance as the page shows it, with what is looked up more than once. */
+/** An instance with precomputed values for its row. */
 export interface Row {
   id: string;
   instance: Instance;
   health: Health;
   endpoint: string;
-  /** Of its last change. */
+  /** The index of the instance's last change. */
   index: number;
   text: string;
 }

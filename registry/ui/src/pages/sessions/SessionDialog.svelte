@@ -10,7 +10,7 @@
   import { checksOf, delayOf, nameOf, waitsFor, type Locks, type Session } from "./session";
   import { t } from "./words";
 
-  /** All about one session, and its end. */
+  /** Shows a session and lets the user destroy it. */
   const { session, locks }: { session: Session; locks: Locks } = $props();
 
   const created = $derived(changedAt(session.CreateIndex));

@@ -10,7 +10,7 @@
   import { nameOf, NO_LOCKS, type Locks, type Session } from "./session";
   import { t } from "./words";
 
-  /** Who holds which lock. The session that is open is in the address as `session`. */
+  /** Sessions and their locks. The URL parameter `session` selects one. */
   const { sessions, locks } = follow<{ sessions: Session[]; locks: Locks }>({ sessions: "sessions", locks: "locks" });
 
   const text = $derived(router.place.query.get("filter") ?? "");
@@ -18,7 +18,7 @@
     sessions.values.flat().map((session) => ({ session, locks: locks.items.get(session.ID) ?? NO_LOCKS })),
   );
 
-  /** Those that hold something first. */
+  /** Sessions with locks come first. */
   const shown = $derived.by(() => {
     const wanted = text.toLowerCase().split(/\s+/).filter(Boolean);
     return all

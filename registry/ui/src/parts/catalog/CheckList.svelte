@@ -7,7 +7,7 @@
   import HealthBadge from "../HealthBadge.svelte";
   import { t } from "./words";
 
-  /** Checks with all that they say, the failing ones first. */
+  /** Checks with their output and notes, failing ones first. */
   const { checks }: { checks: readonly Check[] } = $props();
 
   const marks = new Marks();

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { t } from "./words";
 
-  /** Marks a service that carries the traffic of others. */
+  /** Marks a proxy or gateway. */
   const { kind = "", proxied = "" }: { kind?: string | undefined; proxied?: string | undefined } = $props();
 
   const text = $derived(

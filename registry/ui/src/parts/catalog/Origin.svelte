@@ -4,7 +4,7 @@
   import type { Origin } from "./origins";
   import { t } from "./words";
 
-  /** Why a service is in the catalog, and whether its agent still looks after it. */
+  /** The origin of a service's registration, and whether its agent still maintains it. */
   const { node, checks, origin }: { node: string; checks: readonly Check[]; origin?: Origin | undefined } = $props();
 
   const agent = $derived(agentOf(checks));

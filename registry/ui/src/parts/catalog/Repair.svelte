@@ -2,10 +2,10 @@
   import { say } from "../../lib/toasts.svelte";
   import Dialog from "../Dialog.svelte";
   import Notice from "../Notice.svelte";
-  import { consequence, doubts, nameOf, run, type Task } from "./repair";
+  import { consequence, warningsOf, nameOf, run, type Task } from "./repair";
   import { t } from "./words";
 
-  /** Says what a task will do, asks once, does it, and says how it went. */
+  /** Explains a task, asks for confirmation, runs it and shows the result. */
   let { task = $bindable(null) }: { task?: Task | null } = $props();
 
   const TEXTS = {
@@ -17,7 +17,7 @@
   let reason = $state("");
   let isRunning = $state(false);
   let problem = $state("");
-  /** What the agent said about it; the dialog then stays until it was read. */
+  /** The agent's note on the result. The dialog stays open to show it. */
   let note = $state("");
 
   const what = $derived(task ? nameOf(task) : "");
@@ -54,8 +54,8 @@
   {:else if task}
     <form id="repair" class="stack" onsubmit={start}>
       <p>{consequence(task)}</p>
-      {#await doubts(task) then found}
-        {#each found as doubt (doubt)}<Notice kind="warn" title={doubt} />{/each}
+      {#await warningsOf(task) then found}
+        {#each found as warning (warning)}<Notice kind="warn" title={warning} />{/each}
       {/await}
       {#if task.what === "begin"}
         <label>{t("reason")}<input bind:value={reason} placeholder={t("reasonHint")} /></label>

@@ -8,7 +8,7 @@ export interface Origin {
   Detail: string;
 }
 
-/** By the id of the service; nothing is known without an answer. */
+/** Returns the origins by service ID, or none if the request fails. */
 export async function originsOf(node: string): Promise<Record<string, Origin>> {
   return get<Record<string, Origin>>("/v1/internal/ui/origins", { node }).then(
     ({ value }) => value,

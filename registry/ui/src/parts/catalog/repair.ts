@@ -1,4 +1,4 @@
-/** What an operator can do to a node or an instance, and what is said about it before and after. */
+/** Removal and maintenance of nodes and instances, with their explanations. */
 
 import type { Action } from "../../lib/actions.svelte";
 import { send } from "../../lib/api";
@@ -9,7 +9,7 @@ import { t } from "./words";
 
 export interface Subject {
   node: string;
-  /** None for the node itself. */
+  /** Undefined if the subject is the node itself. */
   service?: Service;
   checks: readonly Check[];
   /** How many services a node has. */
@@ -49,8 +49,8 @@ export function consequence(task: Task): string {
   return t(hasAgent(task) ? "removeInstance" : "removeEntry", values(task));
 }
 
-/** What speaks against removing it, or makes it come back. */
-export async function doubts(task: Task): Promise<string[]> {
+/** Returns warnings about a removal. */
+export async function warningsOf(task: Task): Promise<string[]> {
   if (task.what !== "remove") return [];
   if (!task.service) return hasAgent(task) ? [t("comesBack")] : [];
   const origin = (await originsOf(task.node))[task.service.ID];
@@ -58,7 +58,7 @@ export async function doubts(task: Task): Promise<string[]> {
   return origin?.Source === "file" ? [...found, t("inFile", { detail: origin.Detail })] : found;
 }
 
-/** Does it, and returns what the agent has to say about it. */
+/** Runs the task and returns the agent's note. */
 export async function run(task: Task, reason: string): Promise<string> {
   const query = { node: task.node, service: task.service?.ID };
   const isRemoval = task.what === "remove";
@@ -70,7 +70,7 @@ export async function run(task: Task, reason: string): Promise<string> {
   return Note;
 }
 
-/** The same for the command palette. */
+/** Returns the tasks as actions for the command palette. */
 export function actionsFor(subject: Subject, ask: (task: Task) => void): Action[] {
   return tasksFor(subject).map((task) => ({
     title: `${t(task.what)}: ${nameOf(task)}${task.service ? ` (${task.node})` : ""}`,

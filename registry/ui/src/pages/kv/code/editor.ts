@@ -16,7 +16,7 @@ import { lineEndOf, type Format } from "../value";
 import { hcl } from "./hcl";
 import { json } from "./json";
 import { looks } from "./looks";
-import { findMistakes, type Told } from "./mistakes";
+import { findMistakes, type LineProblem } from "./mistakes";
 
 export interface Options {
   label: string;
@@ -25,8 +25,8 @@ export interface Options {
   /** Called with the text after each change. Without it the text cannot be edited. */
   onEdit?: (text: string) => void;
   /** Called with the first mistake and its line, or null. */
-  onProblem?: (problem: Told) => void;
-  /** Who wrote each line. */
+  onProblem?: (problem: LineProblem) => void;
+  /** The author of each line. */
   authors?: readonly string[];
   takesFocus?: boolean;
 }
@@ -46,7 +46,7 @@ const PHRASES = {
   "Control character": "控制字符",
 };
 
-/** Styles come as style sheet objects, which only a shadow root takes from the editor. */
+/** The Content-Security-Policy forbids style elements. In a shadow root the editor needs none. */
 function rootIn(host: HTMLElement): ShadowRoot {
   const root = host.shadowRoot ?? host.attachShadow({ mode: "open" });
   root.replaceChildren();
@@ -101,7 +101,7 @@ const authorsOf = (names: readonly string[] | undefined): Extension =>
       })
     : [];
 
-/** Lines that somebody else has just changed. */
+/** Highlights lines that another user has just changed. */
 const setNews = StateEffect.define<DecorationSet>();
 const news = StateField.define<DecorationSet>({
   create: () => Decoration.none,
@@ -148,7 +148,7 @@ export class Editor {
     this.#view.dispatch({ effects: this.#authors.reconfigure(authorsOf(names)) });
   }
 
-  /** Puts the cursor there. */
+  /** Moves the cursor to this offset. */
   goTo(offset: number): void {
     const anchor = Math.min(offset, this.#view.state.doc.length);
     this.#view.dispatch({ selection: { anchor }, effects: EditorView.scrollIntoView(anchor, { y: "center" }) });
@@ -160,7 +160,7 @@ export class Editor {
   }
 }
 
-/** In one column a change can be undone; there is nothing to accept. */
+/** The unified view offers only "Undo", not "Accept". */
 function undoButton(type: "accept" | "reject", run: (event: MouseEvent) => void): HTMLElement {
   const button = document.createElement("button");
   button.textContent = language === "zh" ? "撤销" : "Undo";
@@ -170,8 +170,8 @@ function undoButton(type: "accept" | "reject", run: (event: MouseEvent) => void)
 }
 
 /**
- * Shows two texts and what differs, side by side if there is room. If the second can be edited,
- * each difference has a button that takes over the first. Returns what removes it.
+ * Shows the difference of two texts, side by side if `isWide`. If the second is editable, each
+ * change has a revert button. Returns a function that destroys the view.
  */
 export function compare(host: HTMLElement, before: string, options: Options, isWide: boolean): () => void {
   const root = rootIn(host);

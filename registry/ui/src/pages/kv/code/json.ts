@@ -1,4 +1,4 @@
-/** The colours of JSON, told apart word by word. */
+/** A tokenizer for highlighting JSON. */
 
 import type { StreamParser } from "@codemirror/language";
 

@@ -1,4 +1,4 @@
-/** How code looks: the colours of the page, in light and dark. */
+/** The editor's theme, which uses the colours of the page. */
 
 import { HighlightStyle, syntaxHighlighting } from "@codemirror/language";
 import { EditorView } from "@codemirror/view";
@@ -14,7 +14,7 @@ const colours = syntaxHighlighting(
   ]),
 );
 
-/** The part of a line that differs. Letters of every colour can be read on it. */
+/** The changed part of a line. All syntax colours stay readable on it. */
 const changed = (colour: string) => ({
   background: `color-mix(in srgb, ${colour} 10%, transparent)`,
   boxShadow: `inset 0 -2px ${colour}`,

@@ -1,4 +1,4 @@
-/** Marks the line of the first mistake in a text, shortly after it was written. */
+/** Marks the line of the first syntax error, shortly after each edit. */
 
 import { StateEffect, StateField, type Extension } from "@codemirror/state";
 import { Decoration, EditorView, ViewPlugin, type DecorationSet } from "@codemirror/view";
@@ -20,16 +20,16 @@ const marks = StateField.define<DecorationSet>({
   provide: (field) => EditorView.decorations.from(field),
 });
 
-export type Told = (Problem & { line: number }) | null;
+export type LineProblem = (Problem & { line: number }) | null;
 
-export function findMistakes(format: Format, tell: (problem: Told) => void): Extension {
+export function findMistakes(format: Format, report: (problem: LineProblem) => void): Extension {
   async function look(view: EditorView): Promise<void> {
     const { doc } = view.state;
     const problem = await check(doc.toString(), format);
-    if (doc !== view.state.doc) return; // it is looked at again
+    if (doc !== view.state.doc) return; // a newer edit starts another check
     const line = problem && doc.lineAt(Math.min(problem.from, doc.length));
     view.dispatch({ effects: setLine.of(line?.from ?? null) });
-    tell(problem && line && { ...problem, line: line.number });
+    report(problem && line && { ...problem, line: line.number });
   }
 
   const plugin = ViewPlugin.define((view) => {

@@ -1,4 +1,4 @@
-/** Where a text breaks the rules of its format. The parsers are loaded when they are needed. */
+/** Finds syntax errors. The parsers load on first use. */
 
 import { language } from "../../../lib/words";
 import type { Format } from "../value";
@@ -17,7 +17,7 @@ const CHECKS: Record<Format, Check> = {
       JSON.parse(text);
       return null;
     } catch (problem) {
-      return told(text, (problem as Error).message);
+      return jsonProblem(text, (problem as Error).message);
     }
   },
   yaml: async (text) => {
@@ -27,7 +27,7 @@ const CHECKS: Record<Format, Check> = {
       return null;
     } catch (problem) {
       if (!(problem instanceof YAMLException)) throw problem;
-      // Tags have a meaning for those who read the value.
+      // Applications may define their own tags.
       if (problem.reason.startsWith("unknown tag")) return null;
       return { message: problem.reason, from: problem.mark.position };
     }
@@ -47,14 +47,14 @@ const CHECKS: Record<Format, Check> = {
   plain: async () => null,
 };
 
-/** Null if the text is right, or empty: then it has no format yet. */
+/** Returns the first syntax error, or null if the text is valid or empty. */
 export const check = async (text: string, format: Format): Promise<Problem | null> =>
   text.trim() ? CHECKS[format](text) : null;
 
 const firstLine = (text: string): string => text.split("\n", 1)[0] ?? "";
 
-/** Browsers say where a mistake in JSON is at the end of their message, each in its own way. */
-function told(text: string, message: string): Problem {
+/** Extracts the position from a JSON error message. Its format differs between browsers. */
+function jsonProblem(text: string, message: string): Problem {
   const place = /line (\d+) column (\d+)/.exec(message);
   const at = /position (\d+)/.exec(message);
   let from = text.trimEnd().length; // "Unexpected end of JSON input"
