@@ -38,3 +38,16 @@ def test_a_session_shows_who_waits_for_its_lock(page: Page, agent: AgentProcess)
         expect(page.get_by_role("dialog")).to_contain_text("1 request waits for changes of it")
         client.put("/v1/kv/own/lock", {"release": session}, body=b"")
         read.result()
+
+
+def test_the_list_of_nodes_counts_failing_services(page: Page, agent: AgentProcess) -> None:
+    page.goto("nodes?filter=counted")
+    for name, status in ("a", "passing"), ("b", "critical"):
+        checks = [{"Name": f"{name}{n}", "ServiceID": name, "Status": status} for n in (1, 2)]
+        node = {"Node": "counted", "Address": "10.9.8.7", "Service": {"Service": name}}
+        agent.client.put("/v1/catalog/register", json_body={**node, "Checks": checks})
+    row = page.get_by_role("link", name="counted")
+    expect(row.locator(".number")).to_have_text("1 failing2")
+    expect(row).to_contain_text("No checks")
+    agent.client.put("/v1/catalog/deregister", json_body={"Node": "counted"})
+    expect(row).to_be_hidden()

@@ -71,7 +71,7 @@ _ID: Final = r"([0-9]{1,19})(?:-([0-9a-f]*))?"
 
 _TOPICS: Final = (
     "`key:NAME`, `prefix:NAME`, `names:PREFIX`, `service:NAME`, `services`, `node:NAME`, `nodes`, "
-    "`checks`, `sessions` or `locks`"
+    "`node-summaries`, `checks`, `sessions` or `locks`"
 )
 
 

@@ -30,6 +30,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.state.locks import HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
+from registry.values.catalog import SERVERS_SERVICE_ID
 
 #: Key and value of an item, both as JSON.
 Item = tuple[bytes, bytes]
@@ -61,6 +62,22 @@ def _show_summaries(rows: Iterable[Any]) -> Iterator[Item]:
 
 def _show_nodes(rows: Iterable[Any]) -> Iterator[Item]:
     return ((encode_json(fold(row.node.node)), encode_json(node_view(row))) for row in rows)
+
+
+def _show_node_summaries(rows: Iterable[Any]) -> Iterator[Item]:
+    """Yield nodes with their own checks and only the counts of services, for long lists."""
+    for row in rows:
+        failing = {check.service_id for check in row.checks if check.status != "passing"}
+        summary = {
+            "Node": row.node.node,
+            "Address": row.node.address,
+            "Meta": row.node.meta,
+            "Checks": [check_view(check) for check in row.checks if not check.service_id],
+            "IsServer": any(service.id == SERVERS_SERVICE_ID for service in row.services),
+            "ServiceCount": len(row.services),
+            "FailingCount": len(failing - {""}),
+        }
+        yield encode_json(fold(row.node.node)), encode_json(summary)
 
 
 def _show_locks(rows: Iterable[Any]) -> Iterator[Item]:
@@ -117,6 +134,7 @@ WHOLE: Final = {
         _show_summaries,
     ),
     "nodes": TopicKind("nodes", lambda _: NodeHealth(), _node, _show_nodes),
+    "node-summaries": TopicKind("nodes", lambda _: NodeHealth(), _node, _show_node_summaries),
     "checks": TopicKind(
         "checks",
         lambda _: ChecksInState(state=ANY_STATE),

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import Answer, Parameter
+from registry.http.operations import OPEN, Answer, Parameter
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.shapes.views import View
@@ -25,6 +25,8 @@ from registry.state.times import ChangeTimes
 routes = Routes()
 
 CHANGES_MAX = 12
+
+_KEY_PLUGINS = {"history", "appconfig"}
 
 _SESSION = Parameter("session", "The ID of the session.")
 
@@ -85,6 +87,27 @@ class TotalsObject(View, frozen=True):
     keys: int
     has_more_keys: bool
     changes: list[ChangeObject]
+
+
+class StartObject(View, frozen=True):
+    """`AccessControl` is "off", "enforce" or "observe".
+
+    `KeyPlugins` names the installed plugins among those that the page of keys uses.
+    """
+
+    datacenter: str
+    access_control: str
+    key_plugins: list[str]
+
+
+@routes.get("/v1/internal/ui/start", OPEN)
+async def start(request: ApiRequest) -> StartObject:
+    """Return the facts that the web UI needs before a user signs in. Needs no token."""
+    agent = request.agent
+    acl = agent.config.acl
+    installed = {plugin["Name"] for plugin in agent.plugins.report()}
+    mode = acl.mode if acl.enabled else "off"
+    return StartObject(agent.datacenter, mode, sorted(installed & _KEY_PLUGINS))
 
 
 @routes.get("/v1/internal/ui/summary", DATACENTER)

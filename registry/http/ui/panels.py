@@ -21,7 +21,7 @@ from registry.hooks import PanelRequest
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
 from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
 from registry.http.pipeline import HTML_TYPE
-from registry.http.ui import panel_page
+from registry.http.ui import panel_frame, panel_page
 from registry.http.ui.panel_page import PanelObject
 from registry.plugins.guards import GuardedPanel
 
@@ -64,6 +64,8 @@ def _panels(agent: AgentFacade) -> Iterator[tuple[PanelObject, GuardedPanel]]:
 
 
 async def _page(request: ApiRequest) -> ApiResponse:
+    if request.argument == "frame":
+        return _answer(panel_frame.PAGE, panel_frame.POLICY)
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:

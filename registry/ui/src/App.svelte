@@ -73,6 +73,9 @@
   const page = $derived(shownPages.find((each) => each.id === router.place.page));
   const place = $derived([router.place.datacenter, page?.id, router.place.name, identity().token?.accessor].join("/"));
 
+  // Fetch the page's files while the first requests are under way. `content` reports a failure.
+  pages().find(({ id }) => id === (router.place.page || "overview"))?.load().catch(() => {});
+
   $effect(() => {
     identity();
     untrack(loadSettings);

@@ -75,7 +75,7 @@ export const isOfServers = (service: Service): boolean => service.Service === SE
 export const isServer = (node: Node): boolean => node.Services.some(isOfServers);
 
 /** The metadata of a node. Agents write their network segment into it even if they have none. */
-export function metaOf(node: Node): Record<string, string> {
+export function metaOf(node: Pick<Node, "Meta">): Record<string, string> {
   const entries = Object.entries(node.Meta ?? {});
   return Object.fromEntries(entries.filter(([name, value]) => value || name !== SEGMENT));
 }

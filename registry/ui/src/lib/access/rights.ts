@@ -13,6 +13,8 @@ export interface Rule extends Need {
 
 export interface Explanation {
   DefaultPolicy: string;
+  /** The mode of the servers, which may differ from this agent's. */
+  Mode: "enforce" | "observe";
   Rules: Rule[];
   Decisions: (Decision & { Allowed: boolean })[];
 }
@@ -39,10 +41,14 @@ export const ownRights = (): Explanation | null | undefined => identity().rights
 /** Returns how much of a resource the caller may read; "all" if the rules are unknown. */
 export function readable(resource: string): "all" | "some" | "none" {
   const rights = ownRights();
-  if (!rights || agent.accessControl !== "enforce") return "all";
-  const rules = rights.Rules.filter((rule) => rule.Resource === resource && rule.Access !== "read-secret");
+  if (rights?.Mode !== "enforce") return "all";
+  const rules = rights.Rules.filter((rule) => rule.Resource === resource);
   const allowed = rules.map((rule) => rule.Access !== "deny");
   if (!rules.some((rule) => rule.Prefix && !rule.Name)) allowed.push(rights.DefaultPolicy === "allow");
   if (!allowed.includes(false)) return "all";
   return allowed.includes(true) ? "some" : "none";
 }
+
+/** Whether responses may contain secret values. True also if the rules are unknown. */
+export const mayReadSecrets = (): boolean =>
+  agent.accessControl !== "off" && (ownRights()?.Rules.some((rule) => rule.Resource === "secret" && rule.Access === "read") ?? true);

@@ -43,7 +43,7 @@
     <span class="faint push">{t("readOnly")}</span>
   {:else if !isEditing}
     <span class="row push">
-      {#if !isBuiltIn(listed)}<button class="button danger" onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
+      {#if !isBuiltIn(listed) && !isOwn(listed)}<button class="button danger" onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
       <button class="button main" onclick={() => router.filter("edit", "1")}><Icon name="edit" size={16} />{t("edit")}</button>
     </span>
   {/if}
@@ -66,8 +66,5 @@
   {/if}
 {/if}
 <Confirm bind:open={isDeleting} title={t("deleteTitle", { name: titleOf(listed) })} action={t("delete")} done={t("deleted")} {run}>
-  <div class="stack">
-    <p>{t(`${kind}Delete`)}</p>
-    {#if isOwn(listed)}<Notice kind="warn" title={t("ownToken")} />{/if}
-  </div>
+  <p>{t(`${kind}Delete`)}</p>
 </Confirm>

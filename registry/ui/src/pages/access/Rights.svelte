@@ -42,7 +42,6 @@
   .source { overflow-wrap: anywhere; }
   .pill { color: var(--accent); background: var(--accent-bg); }
   [data-access="write"] { color: var(--good); background: var(--good-bg); }
-  [data-access="read-secret"] { color: var(--warn); background: var(--warn-bg); }
   [data-access="deny"] { color: var(--bad); background: var(--bad-bg); }
   @media (max-width: 40rem) { th, td { padding-inline: 0.6rem 0.2rem; } }
 </style>

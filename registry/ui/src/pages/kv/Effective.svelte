@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { mayReadSecrets } from "../../lib/access/rights";
   import { path, request } from "../../lib/api";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
@@ -21,6 +22,8 @@
       none: "No application has its configuration here",
       noneAbout: "Keys below {prefix}NAME/default/ are the configuration of NAME.",
       failed: "This configuration cannot be used",
+      masked: "This configuration may contain secrets",
+      show: "Show it",
     },
     {
       title: "生效配置",
@@ -31,6 +34,8 @@
       none: "此处没有应用的配置",
       noneAbout: "{prefix}NAME/default/ 下的键即为应用 NAME 的配置。",
       failed: "无法使用此配置",
+      masked: "此配置可能包含机密",
+      show: "显示",
     },
   );
 
@@ -48,6 +53,7 @@
   let apps = $state.raw<string[]>();
   let text = $state("");
   let problem = $state("");
+  let isMasked = $state(mayReadSecrets());
 
   async function loadApps(): Promise<void> {
     const settings = await settingsOf("appconfig", DEFAULTS);
@@ -61,7 +67,7 @@
   const profiles = $derived(app ? foldersIn(`${prefix}${app}/profile/`) : Promise.resolve([]));
 
   $effect(() => {
-    if (!app) return;
+    if (!app || isMasked) return;
     const abort = new AbortController();
     const query = { format, profile: profile || undefined };
     request("GET", `/v1/appconfig/${path(app)}`, query, { signal: abort.signal })
@@ -98,6 +104,8 @@
       </div>
     {/if}
     {#if problem}<Notice kind="bad" title={t("failed")}>{problem}</Notice>
+    {:else if isMasked && app}
+      <Notice icon="sessions" title={t("masked")}><button class="button" onclick={() => (isMasked = false)}>{t("show")}</button></Notice>
     {:else if text}<div class="text"><Code {text} format={format === "env" || format === "properties" ? "toml" : format} label={t("title")} /></div>{/if}
   </div>
 </Dialog>

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { untrack } from "svelte";
+  import { onMount, untrack } from "svelte";
   import { ago } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Notice from "../../parts/Notice.svelte";
@@ -42,6 +42,8 @@
 
   const place = untrack(() => new KeyDraft(entry.Key));
   let draft = $state.raw(place.read());
+  // An editor that this view replaces stores its last keystrokes only while it unmounts.
+  onMount(() => void (draft = place.read()));
   let isShown = $state(false);
   const isSecret = $derived(seen.Secret || entry.Secret);
   const textIn = (each: Entry) => textOf(bytesOf(each.Value)) ?? "";

@@ -47,7 +47,7 @@
       invalid: "Line {line} is not right: {message}",
       same: "The text is the same; only the flags differ.",
       masked: "Your text replaces the saved secret. The old value cannot be restored.",
-      secret: "The value is stored encrypted. Reading it needs the right key:read-secret.",
+      secret: "The value is stored encrypted. Reading it needs the permission key:read-secret.",
     },
     {
       title: "保存 {name}",

@@ -8,7 +8,7 @@
   const { entry, value, text }: { entry: Entry; value: Uint8Array; text: string | null } = $props();
 
   const t = words(
-    { title: "Secret value", show: "Show the value", hide: "Hide", denied: "Showing it needs the right key:read-secret." },
+    { title: "Secret value", show: "Show the value", hide: "Hide", denied: "Showing it needs the permission key:read-secret." },
     { title: "机密值", show: "显示值", hide: "隐藏", denied: "显示此值需要 key:read-secret 权限。" },
   );
 

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { agentOf, healthOf, isServer, metaOf, ownChecks, type Agent, type Node } from "../../lib/catalog";
+  import { agentOf, healthOf, metaOf, type Agent, type Node } from "../../lib/catalog";
   import { searchable, textFilter } from "../../lib/filter";
   import { HEALTHS, type Health } from "../../lib/health";
   import { chosenOrder, inOrder, type Column } from "../../lib/order";
@@ -15,8 +15,15 @@
   import TextFilter from "../../parts/TextFilter.svelte";
   import { t } from "./words";
 
+  /** An item of the topic `node-summaries`. `Checks` has only the node's own checks. */
+  interface Summary extends Omit<Node, "ID" | "Services"> {
+    IsServer: boolean;
+    ServiceCount: number;
+    FailingCount: number;
+  }
+
   interface Row {
-    node: Node;
+    node: Summary;
     /** The health of the node's own checks. Failing services are counted separately. */
     health: Health;
     agent: Agent;
@@ -27,20 +34,19 @@
     text: string;
   }
 
-  const { nodes } = follow<{ nodes: Node }>({ nodes: "nodes" });
+  const { nodes } = follow<{ nodes: Summary }>({ nodes: "node-summaries" });
 
-  function rowOf(node: Node): Row {
-    const failing = node.Checks.filter((each) => each.ServiceID && each.Status !== "passing");
+  function rowOf(node: Summary): Row {
     const meta = Object.entries(metaOf(node)).map(([name, value]) => `${name}=${value}`).join(" · ");
     return {
       node,
-      health: healthOf(ownChecks(node)),
+      health: healthOf(node.Checks),
       agent: agentOf(node.Checks),
-      isServer: isServer(node),
-      services: node.Services.length,
-      failing: new Set(failing.map((each) => each.ServiceID)).size,
+      isServer: node.IsServer,
+      services: node.ServiceCount,
+      failing: node.FailingCount,
       meta,
-      text: searchable([node.Node, node.Address, meta, isServer(node) ? t("server") : ""]),
+      text: searchable([node.Node, node.Address, meta, node.IsServer ? t("server") : ""]),
     };
   }
 

@@ -34,7 +34,7 @@
   const rights = $derived(listed(reads.map((each) => `${each}:read`), page.id === "overview"));
 </script>
 
-{#if agent.accessControl === "observe"}
+{#if agent.accessControl === "observe" || ownRights()?.Mode === "observe"}
   <div class="above"><Notice kind="warn" icon="eye" title={t("observe")}>{t("observeAbout")}</Notice></div>
 {/if}
 {#if isRevoked || isClosed}

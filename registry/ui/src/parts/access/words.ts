@@ -13,7 +13,7 @@ export const t = words(
     anonymous: "Continue without a token",
     needsToken: "Sign in to see this page",
     needsRights: "Your token cannot see this page",
-    needs: "It needs the right {rights}.",
+    needs: "It needs the permission {rights}.",
     denied: "Some rights are missing",
     filtered: "You see only the {things} that you may read.",
     rights: "Show my rights",

@@ -1,0 +1,79 @@
+"""An agent with access control, secrets and a plugin's panel, and helpers for its pages."""
+
+from __future__ import annotations
+
+import base64
+import os
+from collections.abc import Callable, Iterator
+
+import pytest
+from playwright.sync_api import Page
+
+from browser.access.users import MASTER, client_of
+from browser.test_pages import PHONE, UNREACHABLE, WIDE, assert_accessible
+from registry.client import Client
+from registry.testing.process import AgentProcess
+from support import shop
+
+PLUGIN = """
+from registry.hooks import UiPanel, hookimpl
+
+def render(request):
+    page = request.query.get("page", "1")
+    attack = "<img src=data:, onerror=document.body.remove()>" if page == "2" else ""
+    return f'<p style="color:red">Page {page}</p><a href="?page=2">Next</a>{attack}'
+
+@hookimpl
+def registry_ui_panels():
+    return [UiPanel(slug="pages", title="Pages", page="overview", render=render)]
+"""
+
+
+@pytest.fixture(scope="package")
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+    root = tmp_path_factory.mktemp("agent")
+    key_file = root / "secrets.key"
+    key_file.touch(0o600)
+    key_file.write_bytes(base64.b64encode(os.urandom(32)))
+    (root / "plugins").mkdir()
+    (root / "plugins" / "pager.py").write_text(PLUGIN)
+    tokens = {"master": MASTER, "agent": MASTER}
+    config: dict[str, object] = {
+        "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+        "secrets": {"key_file": str(key_file)},
+    }
+    arguments = ("-dev", "-ui", "-plugin-dir", str(root / "plugins"))
+    with AgentProcess(root, arguments=arguments, config=config) as agent:
+        shop.fill(client_of(agent))
+        yield agent
+
+
+@pytest.fixture
+def admin(agent: AgentProcess) -> Client:
+    return client_of(agent)
+
+
+@pytest.fixture
+def problems(problems: list[str]) -> Iterator[list[str]]:
+    """Denials are expected here, and browsers log each of them."""
+    yield problems
+    problems[:] = [each for each in problems if "status of 403" not in each]
+
+
+@pytest.fixture
+def inspect(take_picture: Callable[[Page, str], None]) -> Callable[[Page, str], None]:
+    """Checks and photographs the current view: wide and light, then dark on a phone."""
+
+    def inspect(page: Page, name: str) -> None:
+        take_picture(page, f"access-{name}-light")
+        assert_accessible(page, {"iframes": False})
+        page.emulate_media(color_scheme="dark")
+        page.set_viewport_size(PHONE)
+        take_picture(page, f"access-{name}-dark-phone")
+        assert_accessible(page, {"iframes": False, "runOnly": ["color-contrast"]})
+        assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+        assert not page.evaluate(UNREACHABLE)
+        page.emulate_media(color_scheme="light")
+        page.set_viewport_size(WIDE)
+
+    return inspect

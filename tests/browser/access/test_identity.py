@@ -1,0 +1,135 @@
+"""Signing in and out, and the pages with no token, a weak token and a revoked token."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from playwright.sync_api import Page, expect
+
+from browser.access.users import (
+    MASTER,
+    create_token,
+    open_as,
+    press,
+    rewrite,
+    sign_in,
+    visit,
+)
+from browser.test_hostile_texts import MARKUP
+from registry.client import Client
+from registry.testing.process import AgentProcess
+
+
+def test_signing_out_leaves_nothing_behind(
+    page: Page, inspect: Callable[[Page, str], None]
+) -> None:
+    urls: list[str] = []
+    page.on("request", lambda request: urls.append(request.url))
+    key = "kv/config/cart/default/settings.json"
+    page.goto(key)
+    main = page.get_by_role("main")
+    main.get_by_label("Access token").fill("wrong")
+    page.keyboard.press("Enter")
+    expect(main).to_contain_text("This token is unknown")
+    inspect(page, "sign-in")
+
+    sign_in(page)
+    press(page, "Add to favourites")
+    press(page, "Edit")
+    rewrite(page, "Value", "unsaved")
+    visit(page, key)
+    expect(main).to_contain_text("You have a draft")
+    assert page.evaluate("localStorage.length + sessionStorage.length") == 0
+    press(page, "中文")
+    expect(main).to_contain_text("您有该键的草稿")
+    expect(page.get_by_role("navigation", name="菜单")).to_contain_text("访问控制")
+    press(page, "English")
+    press(page, "Continue editing")
+    press(page, "Sign out")
+    expect(main).to_contain_text("Sign in to see this page")
+    assert not page.context.cookies()
+    assert not [url for url in urls if MASTER in url]
+
+    sign_in(page)
+    page.keyboard.press("Control+k")
+    expect(page.get_by_role("dialog")).to_contain_text("Pages")
+    assert "settings.json" not in page.content() + page.url
+    page.keyboard.press("Escape")
+    visit(page, key)
+    expect(main).to_contain_text("timeout_ms")
+    expect(main).not_to_contain_text("draft")
+
+
+def test_pages_explain_missing_rights(
+    page: Page, admin: Client, inspect: Callable[[Page, str], None]
+) -> None:
+    rules = """
+    key_prefix "config/cart/" { policy = "read" }
+    service "cart" { policy = "read" }
+    node_prefix "" { policy = "read" }
+    """
+    main = open_as(page, "services", create_token(admin, "cart-reader", rules)["SecretID"])
+    expect(main).to_contain_text("cart")
+    for address, text in {
+        "services": "only the services that you may read",
+        "overview": "only the services and keys",
+        "nodes/fra-app-01": "Disk space",
+        "sessions": "session:read",
+        "events": "event:read",
+        "cluster": "operator:read",
+        "plugins": "agent:read",
+        "access/tokens": "acl:read",
+        "access": "config/cart/",
+        f"kv/{MARKUP}": f"key:read for “{MARKUP}”",
+    }.items():
+        visit(page, address)
+        expect(main).to_contain_text(text)
+        expect(main).not_to_contain_text("payments")
+    inspect(page, "denied")
+    visit(page, "kv/config/cart/default/settings.json?edit=1")
+    rewrite(page, "Value", "{}")
+    press(page, "Review and save")
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text('key_prefix "config/cart/"')
+
+
+def test_an_open_page_follows_the_rights_of_its_token(page: Page, admin: Client) -> None:
+    token = create_token(admin, "watcher", 'key_prefix "live/" { policy = "read" }')
+    admin.kv_put("live/a", b"first")
+    main = open_as(page, "kv/live/a", token["SecretID"])
+    expect(main).to_contain_text("first")
+    admin.kv_put("live/a", b"second")
+    expect(main).to_contain_text("second")
+
+    narrower = {"Name": "watcher", "Rules": 'key "live/b" { policy = "read" }'}
+    admin.put(f"/v1/acl/policy/{token['Policies'][0]['ID']}", json_body=narrower)
+    expect(main).to_contain_text("Permission denied")
+    expect(main).not_to_contain_text("second")
+
+    admin.delete(f"/v1/acl/token/{token['AccessorID']}")
+    expect(main).to_contain_text("You were signed out")
+    expect(main).not_to_contain_text("live")
+
+
+def test_a_panel_works_with_the_token_and_runs_no_script(page: Page, problems: list[str]) -> None:
+    open_as(page, "overview")
+    panel = page.frame_locator("iframe[title=Pages]")
+    expect(panel.get_by_text("Page 1")).to_have_css("color", "rgb(255, 0, 0)")
+    with page.expect_console_message(lambda message: "script-src-attr forbids" in message.text):
+        panel.get_by_role("link", name="Next").press("Enter")
+    expect(panel.get_by_text("Page 2")).to_be_visible()
+    problems[:] = [each for each in problems if "script-src" not in each]
+
+
+def test_observe_mode_is_announced(
+    open_window: Callable[..., Page], tmp_path: Path, take_picture: Callable[[Page, str], None]
+) -> None:
+    acl = {"enabled": True, "default_policy": "deny", "mode": "observe"}
+    with AgentProcess(tmp_path, arguments=("-dev", "-ui"), config={"acl": acl}) as agent:
+        page = open_window(agent)
+        page.goto("nodes")
+        expect(page.get_by_role("main")).to_contain_text("Access control only observes")
+        expect(page.get_by_role("main")).to_contain_text("test-node")
+        take_picture(page, "access-observe")
+        page.close()
