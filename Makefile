@@ -14,7 +14,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/t
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
 	http/test_connections.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
-	plugins/test_collection.py state/test_regexp.py storage/test_rocks.py)
+	plugins/test_collection.py server/login/test_jwt.py state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-lowest constraints check lint types layers format clean \

@@ -22,7 +22,7 @@ from registry.http.shapes.body_readers import (
     reader,
 )
 from registry.http.shapes.views import View, derived_from
-from registry.http.targets import write
+from registry.http.targets import in_datacenter, write
 from registry.server.rpc.calls import LoginCall
 from registry.state.acl.login import (
     DeleteAuthMethod,
@@ -199,7 +199,12 @@ async def login(request: ApiRequest) -> TokenObject:
 @routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, _DENIED)
 async def logout(request: ApiRequest) -> bool:
     """Delete the token of this request, which must come from a login."""
-    own = await request.agent.read(GetOwnToken(secret=request.token), ReadOptions())
+    query, config = GetOwnToken(secret=request.token), request.agent.config
+    own = await request.agent.read(query, ReadOptions())
+    if own.value is None and config.datacenter != config.primary_datacenter:
+        # A new global token may not be replicated yet. "Not found" would leave it valid.
+        request = in_datacenter(request, config.primary_datacenter)
+        own = await request.agent.read(query, ReadOptions())
     if own.value is None:
         raise NOT_FOUND.error()
     await write(request, Logout(accessor=own.value.accessor_id))

@@ -8,6 +8,7 @@ import math
 import ssl
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -26,6 +27,9 @@ FETCH_PAUSE_S: Final = 5.0
 FETCH_LIMIT_S: Final = 5.0
 DOCUMENT_BYTES_MAX: Final = 512 << 10
 
+#: Separate threads, so that a slow issuer delays no other work of the server.
+_fetchers = ThreadPoolExecutor(8, thread_name_prefix="jwks")
+
 
 def trust(ca_cert: str) -> ssl.SSLContext:
     """Trust only these authorities, or with "" those of the system. Raises `ValueError`."""
@@ -42,7 +46,7 @@ class RemoteKeySet:
         self._url, self._ca_cert, self._clock = url, ca_cert, clock
         self._keys: list[IssuerKey] = []
         self._fetched_s = self._tried_s = -math.inf
-        self._fetching = asyncio.Lock()
+        self._fetching: asyncio.Future[None] | None = None
 
     def known(self) -> list[IssuerKey]:
         """The keys of the last fetch; none if that is too long ago."""
@@ -50,41 +54,40 @@ class RemoteKeySet:
 
     async def refreshed(self) -> list[IssuerKey]:
         """Fetch the keys, unless that was just tried. Raises `LoginRefused` if there are none."""
-        async with self._fetching:
-            if self._clock() - self._tried_s >= FETCH_PAUSE_S:
-                try:
-                    self._keys = await self._fetch()
-                    self._fetched_s = self._clock()
-                except ValueError as problem:
-                    host = urlsplit(self._url).hostname  # the whole URL may contain a password
-                    logger.warning("cannot fetch the JWKSURL host=%s error=%s", host, problem)
-                finally:
-                    self._tried_s = self._clock()
+        is_due = self._clock() - self._tried_s >= FETCH_PAUSE_S
+        if self._fetching is None or (is_due and self._fetching.done()):
+            self._fetching = asyncio.wrap_future(_fetchers.submit(self._renew))
+        # Shielded, or a client could stop each fetch, and so all logins, by disconnecting.
+        await asyncio.shield(self._fetching)
         if keys := self.known():
             return keys
         raise LoginRefused("the JWKSURL gave no usable keys; see the log of the leader")
 
-    async def _fetch(self) -> list[IssuerKey]:
-        client = await asyncio.to_thread(self._client)
-        import httpx
-
+    def _renew(self) -> None:
+        """Runs in a thread, with an event loop that limits the time of the whole request."""
         try:
-            async with (
-                asyncio.timeout(FETCH_LIMIT_S),
-                client,
-                client.stream("GET", self._url) as answer,
-            ):
-                document = await _document(answer)
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as problem:
-            raise ValueError(str(problem) or type(problem).__name__) from problem
-        return await asyncio.to_thread(keys_of_jwks, document)
+            self._keys = keys_of_jwks(asyncio.run(self._fetch()))
+            self._fetched_s = self._clock()
+        except ValueError as problem:
+            host = urlsplit(self._url).hostname  # the whole URL may contain a password
+            logger.warning("cannot fetch the JWKSURL host=%s error=%s", host, problem)
+        finally:
+            self._tried_s = self._clock()
 
-    def _client(self) -> httpx.AsyncClient:
+    async def _fetch(self) -> bytes:
         import httpx
 
         # Without compression, the limit on the size also limits the memory.
         headers = {"Accept-Encoding": "identity"}
-        return httpx.AsyncClient(verify=trust(self._ca_cert), headers=headers, trust_env=False)
+        try:
+            async with (
+                httpx.AsyncClient(verify=trust(self._ca_cert), trust_env=False) as client,
+                asyncio.timeout(FETCH_LIMIT_S),
+                client.stream("GET", self._url, headers=headers) as answer,
+            ):
+                return await _document(answer)
+        except (httpx.HTTPError, httpx.InvalidURL, OSError) as problem:
+            raise ValueError(str(problem) or type(problem).__name__) from problem
 
 
 async def _document(answer: httpx.Response) -> bytes:

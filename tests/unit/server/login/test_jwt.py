@@ -182,3 +182,11 @@ async def test_old_keys_end_while_the_issuer_fails(
     now_s = KEEP_S
     with pytest.raises(LoginRefused, match="no usable keys"):
         await remote.refreshed()
+
+
+async def test_a_client_that_disconnects_does_not_stop_the_fetch(server: Stub) -> None:
+    remote = RemoteKeySet(publish(server, ISSUER.jwk)["JWKSURL"], "", lambda: 0)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await remote.refreshed()
+    assert (len(await remote.refreshed()), len(server.requests)) == (1, 1)
