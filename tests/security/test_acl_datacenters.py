@@ -17,6 +17,7 @@ from registry.http.shapes.snapshot_file import write_archive
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
+from support.issuer import Issuer
 from support.state import Replica
 
 ROOT = "the-master-secret"
@@ -118,6 +119,22 @@ def test_a_revocation_ends_blocking_reads_in_all_datacenters(world: World) -> No
         assert [outcome(each, token["SecretID"]) for each in world] == ["ok"] * 3
         client(world[2]).delete(f"/v1/acl/token/{token['AccessorID']}")
         assert [each.result(20) for each in waiting] == ["ACL not found"] * 3
+
+
+def test_login_and_logout_in_secondary_datacenters(world: World) -> None:
+    (one, two, three), issuer = world, Issuer()
+    method = {"Name": "ci", "Type": "jwt", "Config": issuer.config}
+    for agent, reason in ((two, "only be used in the primary"), (three, "tokens are disabled")):
+        with pytest.raises(ApiError, match=reason):
+            create(agent, "auth-method", TokenLocality="global", **method)
+    body = {"AuthMethod": "ci", "BearerToken": issuer.token()}
+    for home, locality, others in ((one, "global", (two, three)), (two, "local", (two,))):
+        create(home, "auth-method", TokenLocality=locality, **method)
+        create(home, "binding-rule", AuthMethod="ci", BindType="service", BindName="web")
+        for agent in others:
+            secret = home.client.request("POST", "/v1/acl/login", json_body=body).json()["SecretID"]
+            assert outcome(agent, secret, "POST /v1/acl/logout") == "ok"
+            assert outcome(home, secret) == "ACL not found"
 
 
 def test_a_local_token_is_valid_only_in_its_datacenter(world: World) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from registry.cli.acl.objects import POLICY, ROLE, Fields, ObjectKind
+from registry.cli.acl.objects import POLICY, ROLE, AclObjectKind, Fields
 from registry.cli.acl.printing import section
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.goflags import Flag
@@ -33,7 +33,7 @@ def given_links(call: Invocation) -> dict[str, list[Fields]]:
     return links
 
 
-def _references(call: Invocation, kind: ObjectKind) -> list[Fields]:
+def _references(call: Invocation, kind: AclObjectKind) -> list[Fields]:
     with fails_as(f"Error resolving {kind.noun} ID "):
         by_id = [{"ID": kind.full_id(call, prefix)} for prefix in call[f"{kind.noun}-id"]]
     return [*({"Name": name} for name in call[f"{kind.noun}-name"]), *by_id]

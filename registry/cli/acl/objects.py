@@ -23,7 +23,7 @@ NO_MERGE = switch("no-merge", "Clear the fields that have no flag, instead of ke
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectKind:
+class AclObjectKind:
     """One kind of object and its endpoints. Failures raise `CommandError`, unless noted."""
 
     noun: str
@@ -105,17 +105,17 @@ class ObjectKind:
         return {} if call["no-merge"] else current
 
 
-TOKEN = ObjectKind(
+TOKEN = AclObjectKind(
     "token", "/v1/acl/tokens", "AccessorID", {"anonymous": "00000000-0000-0000-0000-000000000002"}
 )
-POLICY = ObjectKind(
+POLICY = AclObjectKind(
     "policy",
     "/v1/acl/policies",
     aliases={"global-management": "00000000-0000-0000-0000-000000000001"},
 )
-ROLE = ObjectKind("role", "/v1/acl/roles")
-AUTH_METHOD = ObjectKind("auth method", "/v1/acl/auth-methods", "Name")
-BINDING_RULE = ObjectKind("binding rule", "/v1/acl/binding-rules")
+ROLE = AclObjectKind("role", "/v1/acl/roles")
+AUTH_METHOD = AclObjectKind("auth method", "/v1/acl/auth-methods", "Name")
+BINDING_RULE = AclObjectKind("binding rule", "/v1/acl/binding-rules")
 
 
 def given_fields(call: Invocation, **flags: str) -> Fields:
