@@ -72,6 +72,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl bootstrap": ("format", SERVER_FLAGS),
+    "acl explain": ("accessor format rules", SERVER_FLAGS),
     "acl policy create": (
         "description format from-token meta name rules token-secret valid-datacenter",
         SERVER_FLAGS,
@@ -96,6 +97,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl set-agent-token": ("", SERVER_FLAGS),
+    "acl suggest": ("accessor format", SERVER_FLAGS),
     "acl token clone": ("description format id", SERVER_FLAGS),
     "acl token create": (
         "accessor description expires-ttl format local meta node-identity policy-id policy-name"
@@ -129,10 +131,10 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "keygen": ("", set()),
     "keyring": ("install list local-only relay-factor remove use", CLIENT_FLAGS),
     "kv delete": ("cas modify-index recurse", SERVER_FLAGS),
-    "kv export": ("", SERVER_FLAGS),
+    "kv export": ("secrets", SERVER_FLAGS),
     "kv get": ("base64 detailed keys recurse separator", SERVER_FLAGS),
     "kv import": ("", SERVER_FLAGS),
-    "kv put": ("acquire base64 cas flags modify-index release session", SERVER_FLAGS),
+    "kv put": ("acquire base64 cas flags modify-index release secret session", SERVER_FLAGS),
     "leave": ("", CLIENT_FLAGS),
     "lock": ("child-exit-code monitor-retry n name pass-stdin shell timeout try verbose",
              SERVER_FLAGS),

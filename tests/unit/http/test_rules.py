@@ -11,7 +11,7 @@ import pytest
 
 from registry.agent.facade import Backend
 from registry.config.definition_rules import DefinitionRefused
-from registry.config.values import AgentConfig, HttpConfig
+from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.app import FAMILIES
@@ -362,7 +362,8 @@ def reads_of_datacenters() -> Iterator[str]:
 
 @pytest.mark.parametrize("path", sorted(set(reads_of_datacenters())))
 async def test_every_read_uses_the_requested_datacenter(path: str) -> None:
-    facade = make_facade(datacenters=UnknownDatacenters())
+    config = AgentConfig(acl=Acl(enabled=path.startswith("/v1/acl/")))
+    facade = make_facade(config=config, datacenters=UnknownDatacenters())
     api = Handlers(facade, *(family.routes for family in FAMILIES))
     response = await api.request("GET", f"{path}&dc=nowhere")
     assert (response.status, response.body) == (500, b"No path to datacenter")
