@@ -47,7 +47,7 @@ AGENT_W, ACL_W, OPERATOR_W = "agent:<agent>:write", "acl::write", "operator::wri
 
 _OPEN = [
     AccessRow("GET /", "", allowed=301),
-    *_rows("", "GET /robots.txt", "GET /ui/"),
+    *_rows("", "GET /robots.txt", "GET /ui/", "GET /ui/panels/frame", "GET /v1/internal/ui/start"),
     *_gets("", "status/leader status/peers catalog/datacenters coordinate/datacenters"),
     *_gets("", "openapi.json agent/version acl/replication acl/info/<legacy> internal/ui/panels"),
     AccessRow("PUT /v1/acl/bootstrap", "", allowed=403),
