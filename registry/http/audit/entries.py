@@ -32,7 +32,9 @@ _ACCESSOR_ARGUMENTS: Final = ("/v1/acl/token/", "/v1/acl/rules/translate/", "/v1
 #: The id of a prepared query allows its use, with the token that the query has captured.
 _SHORTENED_IDS: Final = ("/v1/acl/", "/v1/query/", "/v1/agent/token/")
 #: Parameters that may contain a credential, or a stored value to search for.
-_SECRET_PARAMETER: Final = re.compile("token|secret|password|accessor|^filter$|^q$", re.IGNORECASE)
+_SECRET_PARAMETER: Final = re.compile(
+    "^text$|token|secret|password|accessor|^filter$|^q$", re.IGNORECASE
+)
 
 
 def shown_endpoint(path: str, match: Match | None) -> str:

@@ -15,13 +15,12 @@ import msgspec
 from registry.acl.rights import Rights
 from registry.state.access import (
     any_token,
+    needs,
     rows_where,
-    unfiltered,
 )
 from registry.state.access.catalog import (
     may_read_node,
     validate_node_write,
-    validate_on_node,
 )
 from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.catalog.records import fold, get_node
@@ -90,10 +89,8 @@ class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
 
     node: str
 
-    visible = unfiltered
-
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_on_node(rights, reader, "node", self.node, "read")
+    authorize = needs("node", "read", "node")
+    visible = rows_where(may_read_node)  # the stored name may differ in case
 
     def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         return max_index(reader, _INDEX), list(COORDINATES.scan(reader, fold(self.node)))

@@ -33,7 +33,9 @@ SHOWN_BY = {
     "setting": "key:config/<app>/default/a:read",
     **dict.fromkeys(("node", "node_check"), f"{_NODE} | {_SESSION}"),
     **dict.fromkeys(("node_id", "node_meta"), _NODE),
-    "service": f"{_SERVICE} | {_QUERY} | service:<proxy>:read | service:<gateway>:read",
+    "service": f"{_SERVICE} | {_QUERY} | query:<token_query>:read"
+    " | service:<proxy>:read | service:<gateway>:read",
+    "token_query": "query:<token_query>:read",
     "tag": _SERVICE,
     **dict.fromkeys(("instance", "check", "output"), f"{_SERVICE} {_NODE}"),
     "proxy": "service:<proxy>:read",
@@ -115,7 +117,7 @@ _PLANTING: tuple[tuple[str, Any, str], ...] = (
     ("PUT /v1/acl/auth-method", METHOD, ""),
     ("PUT /v1/acl/binding-rule", RULE, "rule"),
     ("POST /v1/query", QUERY, "query_id"),
-    ("POST /v1/query", {**QUERY, "Name": "<query>-with-token", "Token": "<token>"}, ""),
+    ("POST /v1/query", {**QUERY, "Name": "<token_query>", "Token": "<token>"}, ""),
 )
 
 

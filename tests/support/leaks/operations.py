@@ -50,6 +50,7 @@ _OPEN = [
     *_rows("", "GET /robots.txt", "GET /ui/", "GET /ui/panels/frame", "GET /v1/internal/ui/start"),
     *_gets("", "status/leader status/peers catalog/datacenters coordinate/datacenters"),
     *_gets("", "openapi.json agent/version acl/replication acl/info/<legacy> internal/ui/panels"),
+    *_rows("", "GET /v1/internal/ui/start", "GET /ui/panels/frame"),
     AccessRow("PUT /v1/acl/bootstrap", "", allowed=403),
     AccessRow("POST /v1/acl/explain", "", {"Requests": []}),
     AccessRow("POST /v1/internal/acl/authorize", "", []),
@@ -90,7 +91,7 @@ _CATALOG = [
         NODE, "internal/ui/nodes internal/ui/node/<node> health/node/<node>", shows="<node_check>"
     ),
     *_gets(NODE, "stream?topic=nodes stream?topic=node:<node>", shows="<node_check>"),
-    *_gets(NODE, "coordinate/nodes", shows="<node>"),
+    *_gets(NODE, "coordinate/nodes stream?topic=node-summaries", shows="<node>"),
     *_gets(NODE, "coordinate/node/<node>"),
     *_gets(SERVICE, "catalog/services", shows="<tag>"),
     *_gets(INSTANCE, "internal/ui/services stream?topic=services", shows="<tag>"),

@@ -46,7 +46,11 @@ def permits(rules: Iterable[OracleRule], needs: str) -> bool:
 def _permits(rules: list[OracleRule], name: str, access: str) -> bool:
     matching = [rule for rule in rules if rule.matches(name)]
     if access == "write-tree":
-        below = all(rule.level == "write" for rule in rules if rule.name.startswith(name))
+        below = all(
+            _permits([same for same in rules if same[:3] == rule[:3]], rule.name, "write")
+            for rule in rules
+            if rule.name.startswith(name)
+        )
         return below and _permits([rule for rule in rules if rule.is_prefix], name, "write")
     if access == "read-secret":
         return _permits(rules, name, "read") and any(rule.secrets for rule in matching)
