@@ -50,7 +50,6 @@ _OPEN = [
     *_rows("", "GET /robots.txt", "GET /ui/", "GET /ui/panels/frame", "GET /v1/internal/ui/start"),
     *_gets("", "status/leader status/peers catalog/datacenters coordinate/datacenters"),
     *_gets("", "openapi.json agent/version acl/replication acl/info/<legacy> internal/ui/panels"),
-    *_rows("", "GET /v1/internal/ui/start", "GET /ui/panels/frame"),
     AccessRow("PUT /v1/acl/bootstrap", "", allowed=403),
     AccessRow("POST /v1/acl/explain", "", {"Requests": []}),
     AccessRow("POST /v1/internal/acl/authorize", "", []),
