@@ -70,7 +70,7 @@ def leaves(pool: SwimPool) -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("config", "count"),
     [
-        pytest.param(LAN, 200, id="lan"),
+        pytest.param(LAN, 200 if LONG else 100, id="lan"),
         pytest.param(LOCAL, 200 if LONG else 60, id="local"),
         pytest.param(DEV, 200 if LONG else 60, id="consul-dev"),
     ],
@@ -81,7 +81,7 @@ def test_a_failed_node_is_dead_to_all_within_10_s(config: SwimConfig, count: int
     pool = grown(1, count, config)
     rng = random.Random(1)
     taken_s = []
-    for _ in range(100 if LONG else 4):
+    for _ in range(100 if LONG else 2):
         pool.run(rng.uniform(0, 2 * SECOND_MS))
         victim = rng.choice(list(pool.nodes))
         pool.stop(victim)

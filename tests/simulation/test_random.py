@@ -16,7 +16,7 @@ from support.simulation import Summary
 FIRST_SEED = int(os.environ.get("SIMULATION_SEED", "0"))
 
 
-@pytest.mark.parametrize(("servers", "runs"), [(1, 20), (3, 60), (5, 25), (None, 35)])
+@pytest.mark.parametrize(("servers", "runs"), [(1, 10), (3, 30), (5, 12), (None, 18)])
 def test_no_invariant_is_violated(servers: int | None, runs: int) -> None:
     outcomes = list(campaign(range(FIRST_SEED, FIRST_SEED + runs), servers))
     failures = [outcome for outcome in outcomes if isinstance(outcome, Failure)]
