@@ -173,23 +173,23 @@ def test_command_line_of_a_cluster(
     assert_passed(output, count)
 
 
-def access_control_cases(kind: str) -> tuple[list[str], int]:
+def access_control_cases(kind: str, folder: Path) -> tuple[list[str], int]:
     """The arguments that replay a set with access control, and the number of its cases."""
     chosen = [one for one in recordings_of(KIT / kind) if ROUNDS > 1 or one.area != SLOW_AREA]
-    arguments = ["--cases", str(KIT / kind), "--agent", f"{PROGRAM} {MODES['server']}"]
-    arguments += [f"--area={one.area}" for one in chosen]
-    return arguments, sum(len(one.cases) for one in chosen)
+    count = write(chosen, folder)
+    shutil.copy(KIT / kind / SETTINGS, folder)
+    return ["--cases", str(folder), "--agent", f"{PROGRAM} {MODES['server']}"], count
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
-def test_http_with_access_control(number: int) -> None:
-    arguments, count = access_control_cases("cases-acl")
+def test_http_with_access_control(number: int, tmp_path: Path) -> None:
+    arguments, count = access_control_cases("cases-acl", tmp_path / "cases")
     assert_passed(replay("replay.py", *arguments, "--shuffle"), count)
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
-def test_command_line_with_access_control(number: int) -> None:
-    arguments, count = access_control_cases("cli-acl")
+def test_command_line_with_access_control(number: int, tmp_path: Path) -> None:
+    arguments, count = access_control_cases("cli-acl", tmp_path / "cases")
     assert_passed(replay_command_lines(*arguments), count)
 
 

@@ -26,6 +26,8 @@ from registry.testing.agent_thread import AgentThread, agent_thread
 
 _PRODUCT = Path(registry.__file__).parent
 _TIMES = 8
+#: So many that at least one falls between two heartbeats.
+_WRITES = 100
 _LIMIT_S = 10.0
 #: Longer than the intervals of gossip and consensus in a development agent.
 _IDLE_S = 0.25
@@ -92,7 +94,7 @@ def trace_journeys() -> dict[str, list[str]]:
                 time.sleep(0.01)
 
         write_key()  # what only the first request does is no part of the journey
-        write = tracer.always_called([write_key] * _TIMES)
+        write = tracer.always_called([write_key] * _WRITES)
         service = tracer.always_called(partial(add_service, at) for at in range(_TIMES))
         timers = tracer.always_called([partial(time.sleep, _IDLE_S)] * _TIMES) - write
         return {"PUT /v1/kv/foo": _files(write), "a service file": _files(service - timers)}

@@ -74,6 +74,10 @@ SUPERSEDED = Rule("newer clients rely on the verb get-or-empty", _asks_for_a_new
 IN_A_CLUSTER = Rule("lists the local agent as the only server", _lists_the_only_server)
 ON_A_CLIENT = Rule("names the local agent a server", _tells_that_it_is_a_server)
 
+#: Cases that must run alone but are not marked so. `en-check` gives the node a critical check,
+#: which makes the service of `en-services` unhealthy.
+_DISTURBING = {"en-check"}
+
 
 @dataclass(frozen=True, slots=True)
 class Recording:
@@ -91,7 +95,11 @@ def recordings_of(folder: Path) -> list[Recording]:
         excluded = {
             str(case["name"]): why for case in cases if (why := _why_not(case, (SUPERSEDED,)))
         }
-        kept = tuple(case for case in cases if case["name"] not in excluded)
+        kept = tuple(
+            {**case, "serial": True} if case["name"] in _DISTURBING else case
+            for case in cases
+            if case["name"] not in excluded
+        )
         recordings.append(Recording(area, kept, excluded))
     return recordings
 
