@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
+from browser.access.users import rewrite
 from registry.client import Client
 from registry.testing.process import AgentProcess
 
@@ -92,7 +93,7 @@ def test_saving_preserves_line_ends(page: Page, client: Client) -> None:
 def test_a_syntax_error_is_shown_with_its_line(page: Page, client: Client) -> None:
     client.kv_put("own/settings.json", b'{\n  "a": 1\n}\n')
     page.goto("kv/own/settings.json?edit=1")
-    editor(page).fill('{\n  "a": 1,\n  b\n}\n')
+    rewrite(page, "Value", '{\n  "a": 1,\n  b\n}\n')
     expect(page.get_by_role("button", name="Line 3")).to_be_visible()
 
 

@@ -90,6 +90,7 @@ _CATALOG = [
         NODE, "internal/ui/nodes internal/ui/node/<node> health/node/<node>", shows="<node_check>"
     ),
     *_gets(NODE, "stream?topic=nodes stream?topic=node:<node>", shows="<node_check>"),
+    *_gets(NODE, "stream?topic=node-summaries", shows="<node_check>"),
     *_gets(NODE, "coordinate/nodes stream?topic=node-summaries", shows="<node>"),
     *_gets(NODE, "coordinate/node/<node>"),
     *_gets(SERVICE, "catalog/services", shows="<tag>"),
