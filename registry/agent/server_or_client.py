@@ -126,6 +126,7 @@ class ClientRole(AgentRole):
         self._datacenter = config.datacenter
         self._pools: Pools | None = None
         self._is_update_due = False
+        self._is_open_unreported = not config.acl.enabled
         self.security = RpcSecurity(security_rules(config))
         self.backend = self.datacenters = ClientBackend(
             Pool(
@@ -168,6 +169,14 @@ class ClientRole(AgentRole):
             if server.status is MemberStatus.ALIVE
         ]
         self.backend.set_servers(alive)
+        if self._is_open_unreported and any(
+            member.tags.get("acls", "0") != "0" and server_of(member) for member in members
+        ):
+            self._is_open_unreported = False
+            logger.error(
+                "a server has access control on, but this agent has it off: it ignores tokens, and "
+                "any client can change its services, fire events and stop it; set acl.enabled"
+            )
 
     def configure(self, agent: AgentFacade) -> None:
         super().configure(agent)

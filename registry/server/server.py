@@ -331,7 +331,7 @@ class Server:
         stamped = command.stamped(time.time_ns() // 1_000_000)
         entry = stamped
         # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
-        if checked and acl_index(self.machine.reader):
+        if checked is not None and acl_index(self.machine.reader):
             entry = Rechecked.around(stamped, checked)
         result = await self.driver.propose(encode_command(entry))
         if isinstance(command, SESSION_COMMANDS):

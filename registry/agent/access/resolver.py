@@ -186,7 +186,8 @@ class TokenResolver:
             self._kept.popitem(last=False)
 
     def _compile(self, grant: Grant, token: str) -> Rights:
-        rights = rights_of(grant, self._acl.default_policy, self._datacenter)
+        default_policy = "deny" if grant.denies_by_default else self._acl.default_policy
+        rights = rights_of(grant, default_policy, self._datacenter)
         return rights if self._reports is None else self._reports.watched(rights, token)
 
     # Changes

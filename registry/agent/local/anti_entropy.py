@@ -304,9 +304,15 @@ class AntiEntropy:
 
     async def _remove(self, kind: str, name: str, command: Deregister) -> None:
         """After a denial, a full sync finds the record and removes it with the agent token."""
-        with self._unless_denied(kind, name):
-            await self._write(command, self._local.removal_tokens.get((kind, name)))
-            logger.info("Deregistered %s: %s=%s", kind, kind, name)
+        try:
+            with self._unless_denied(kind, name):
+                await self._write(command, self._local.removal_tokens.get((kind, name)))
+                logger.info("Deregistered %s: %s=%s", kind, kind, name)
+        except Rejected as problem:
+            if not self._local.config.acl.enabled:
+                raise
+            # Without write on the node, a missing record is an error that no retry can end.
+            logger.info("the catalog rejected a removal: %s=%s error=%s", kind, name, problem)
 
     async def _register_node(self) -> None:
         node = self._node

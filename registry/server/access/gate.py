@@ -165,6 +165,10 @@ class Gate:
             rights, grant, grant.expires_ms / 1000, WriteOrigin(accessor=grant.accessor)
         )
 
+    def for_agent(self, grant: Grant | None) -> Grant | None:
+        """The answer to `ResolveToken`: an agent must not allow more than its servers."""
+        return grant and replace(grant, denies_by_default=self._default_policy != "allow")
+
     def passes_read(self, query: KvGet, token: str) -> bool:
         """Whether the key may be read with no further step, unless it holds a secret."""
         known = self._known.get(token)

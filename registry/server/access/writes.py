@@ -12,7 +12,7 @@ from registry.server.members import validate_level
 from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import OVERTAKEN, CheckedRights, Contested
 from registry.state.base import Command, ReadOptions
-from registry.state.txn import TxnOutcome, carries_secret
+from registry.state.txn import Txn, TxnOutcome, carries_secret
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Gate
@@ -54,7 +54,10 @@ async def propose_checked(server: Server, gate: Gate, command: Command, token: s
     for _ in _ATTEMPTS:
         checked = CheckedRights(rights) if type(command) in _CONTESTED else None
         command.authorize(checked or rights, reader)
+        # A command that needs no right now may need one in `apply`, unless it only writes keys.
         writes = checked.writes if checked else None
+        if not writes and type(command) is Txn:
+            writes = None
         if (secrets.is_needed or carries_secret(command)) and secrets.secret_keys(command):
             validate_level(SECRETS_LEVEL, driver.configuration.servers, server.server_members())
             result = await secrets.propose(command, rights, partial(server.propose, checked=writes))

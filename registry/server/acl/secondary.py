@@ -101,7 +101,7 @@ class SecondaryAcl:
         if grant is not None and grant.down_policy:
             # The agent applies its own down policy, and does not keep that as an answer.
             raise Unavailable("the primary datacenter does not answer")
-        return ReadResult(index=1, value=grant)
+        return ReadResult(index=1, value=self._gate.for_agent(grant))
 
     async def _prepare(self, token: str, is_open: bool) -> None:
         if not self.grants.is_stored(token):

@@ -18,7 +18,7 @@ from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_
 from registry.server.reading.searches import Searches
 from registry.server.reading.summaries import Summaries
 from registry.state.access.catalog import reads_whole_catalog
-from registry.state.acl.grants import RIGHTS_TOPIC
+from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
 from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.kv import KvGet
@@ -152,6 +152,8 @@ class Reads:
                         return self._result(mode, index, entry)
                 clearance = None if self._access is None else self._access.admit(query, token)
                 found = await self._run(query, options, clearance)
+                if self._access is not None and type(query) is ResolveToken:
+                    found = found[0], self._access.for_agent(found[1])
                 if clearance and self._access and (secrets := self._access.secrets).is_needed:
                     found = found[0], await secrets.shown(query, found[1], clearance.rights)
             except StorageError as cause:

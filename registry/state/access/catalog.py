@@ -20,7 +20,7 @@ from registry.state.catalog.records import (
     instances_of,
 )
 from registry.storage.store import Reader
-from registry.values.catalog import Check, Service
+from registry.values.catalog import SERF_CHECK_ID, Check, Service
 
 
 def reads_whole_catalog(rights: Rights) -> bool:
@@ -69,6 +69,8 @@ def validate_service_write(rights: Rights, reader: Reader, node: str, service: S
     if service.kind == "connect-proxy":  # it receives the traffic of its destination
         destination = str((service.proxy or {}).get("DestinationServiceName", ""))
         rights.validate("service", destination, "write")
+        if (served := next(instances_of(reader, destination), None)) is not None:
+            validate_stored(rights, "service", served.name, "write")
     replaced = get_service(reader, node, service.id or service.name)
     for stored in (replaced, next(instances_of(reader, service.name), None)):
         if stored is not None and stored.name != service.name:
@@ -91,6 +93,9 @@ def validate_check_write(
         validate_owner_write(rights, reader, node, check.service_id)
     if check.service_name and not check.service_id:  # it is listed with that service's checks
         rights.validate("service", check.service_name, "write")
-    replaced = get_check(reader, node, check.check_id or check.name)
+    check_id = check.check_id or check.name
+    if fold(check_id) == fold(SERF_CHECK_ID):  # the leader deletes such a node if it has no agent
+        validate_node_write(rights, reader, node)
+    replaced = get_check(reader, node, check_id)
     if replaced is not None and replaced.service_id != check.service_id:
         validate_owner_write(rights, reader, node, replaced.service_id)

@@ -48,6 +48,7 @@ class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
     local: bool = False
     has_roles: bool = False
     down_policy: str = ""  # replaces the default policy if the token could not be looked up
+    denies_by_default: bool = False  # tells an agent the default policy of the answering server
 
     def is_expired(self, now_ms: float) -> bool:
         return 0 < self.expires_ms <= now_ms
