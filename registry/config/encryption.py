@@ -128,6 +128,13 @@ def encryption_warnings(config: AgentConfig) -> Iterator[str]:
             "verify_outgoing without verify_server_hostname takes any certificate of the authority"
             " for a server's; set verify_server_hostname"
         )
+    elif (config.acl.enabled or config.auto_encrypt.tls) and not (
+        config.server or config.verify_server_hostname
+    ):
+        yield (
+            "another agent can pose as a server, and get the requests and tokens that this agent"
+            " forwards; set ca_file and verify_server_hostname"
+        )
     if not config.encrypt_verify_rpc:
         yield "encrypt_verify_rpc = false allows calls without the gossip key; use it to upgrade"
 

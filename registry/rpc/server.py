@@ -312,7 +312,8 @@ class _Session(asyncio.Protocol):
             self.end()
         else:
             for frame in frames:
-                self._handle_frame(frame)
+                if self._entered:  # a Goodbye may have ended the connection
+                    self._handle_frame(frame)
             self._count_unfinished(is_new=bool(frames))
             self._flush()
 

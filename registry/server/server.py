@@ -63,7 +63,7 @@ from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import Rechecked
-from registry.state.acl.tables import acl_index
+from registry.state.acl.tables import AclCommand, acl_index
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
@@ -311,7 +311,7 @@ class Server:
         """
         if command.level > 1 and self.driver.is_leader:
             needs = command.level, self.driver.configuration
-            if needs != self._level_found:
+            if needs != self._level_found and not self._log_has_level(command.level):
                 validate_level(command.level, needs[1].servers, self.server_members())
                 self._level_found = needs
             if self.logins is not None:
@@ -339,6 +339,14 @@ class Server:
         if isinstance(command, GiveOrder):
             self.on_order(command.node)
         return result
+
+    def _log_has_level(self, level: int) -> bool:
+        """Whether each server needs this feature level anyway, because the state has tokens.
+
+        Gossip must not decide then: a forged or forgotten member would prevent each revocation.
+        """
+        has_tokens = self.gate is not None and acl_index(self.machine.reader) > 0
+        return has_tokens and level <= AclCommand.level
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer from this server if the consistency mode allows it, else from the leader."""

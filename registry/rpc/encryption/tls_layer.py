@@ -22,6 +22,7 @@ class TlsLayer:
         is_acceptor = context.protocol is ssl.PROTOCOL_TLS_SERVER
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_acceptor)
         self._is_open = False
+        self._has_failed = False
         self._held = b""
         #: The DNS names in the peer's verified certificate, and its end as a Unix time.
         self.peer_names: frozenset[str] = frozenset()
@@ -29,16 +30,26 @@ class TlsLayer:
         self.receive(b"")  # a dialler speaks first
 
     def send(self, plain: bytes) -> bytes:
-        """Return the bytes to write. `plain` is held back until the peer is verified."""
+        """Return the bytes to write. `plain` is held back until the peer is verified.
+
+        Never raises, because its callers serve other connections too. The next `receive` does.
+        """
+        if self._has_failed:
+            return b""
         self._held += plain
         if self._is_open and self._held:
             rest, self._held = memoryview(self._held), b""
-            while rest:
-                rest = rest[self._tls.write(rest) :]
+            try:
+                while rest:
+                    rest = rest[self._tls.write(rest) :]
+            except ssl.SSLError:  # the peer has sent only a part of a handshake message
+                self._has_failed = True
         return self._outgoing.read()
 
     def receive(self, data: bytes) -> bytes:
         """Return the plain text that `data` completes. Raises `RemoteProtocolError`."""
+        if self._has_failed:
+            raise RemoteProtocolError("TLS failed: a record could not be written")
         self._incoming.write(data)
         parts = []
         try:

@@ -57,7 +57,7 @@ class AclDuties:
             )
         await self._server.reads.admit(ReadOptions())
         reader = self._machine.reader
-        if not bootstrap_index(reader):
+        if self._setup.is_needed(reader):
             await self._server.propose(self._setup)  # a configured master token comes first
         reset_index = await asyncio.to_thread(self._reset_index)
         command = BootstrapAcl(reset_index=reset_index, secret=call.bootstrap_secret)

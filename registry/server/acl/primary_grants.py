@@ -80,7 +80,7 @@ class PrimaryGrants:
             return grant_of(self._reader, secret)
         if secret in self._kept:
             return self._kept[secret][0]
-        if self._failure is None or self.is_stored(ANONYMOUS_SECRET):
+        if self._failure is None or not secret.isprintable() or self.is_stored(ANONYMOUS_SECRET):
             return None
         return Grant("", down_policy="allow" if self._settings.down_policy == "allow" else "deny")
 

@@ -48,10 +48,12 @@ class SecondaryAcl:
         self.replication_token: Callable[[], str] = lambda: ""
         self.primary = RemoteBackend(settings.primary, self._relay)
         self._relayed = 0
+        # Lookups and replication limit themselves. Requests of clients must not displace them.
+        self._reserved = RemoteBackend(settings.primary, server.datacenters.relay)
         self.grants = PrimaryGrants(settings, server.machine, self._ask_primary)
         self.replication = AclReplication(
             settings.primary,
-            lambda query, options: self.primary.read(query, options, self.replication_token()),
+            lambda query, options: self._reserved.read(query, options, self.replication_token()),
             self._read_unchecked,
             server.propose,
             with_tokens=settings.replicates_tokens,
@@ -122,7 +124,7 @@ class SecondaryAcl:
             self._relayed -= 1
 
     async def _ask_primary(self, secret: str) -> Grant | None:
-        answer = await self.primary.read(ResolveToken(secret=secret), ReadOptions())
+        answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
         grant: Grant | None = answer.value
         return grant
 

@@ -9,6 +9,7 @@ from typing import Literal
 import msgspec
 
 from registry.acl.rights import Rights
+from registry.state.acl.setup import close_bootstrap
 from registry.state.acl.tables import (
     POLICIES,
     ROLES,
@@ -93,6 +94,7 @@ class StoreReplicas(AclDuty, tag="acl-replicas-store", frozen=True, kw_only=True
     replicas: Replicas
 
     def apply(self, tx: Transaction) -> None:
+        close_bootstrap(tx)  # a server that lacks `primary_datacenter` acts as the primary
         for policy in self.replicas.policies:
             POLICIES.save(tx, policy)
         for role in self.replicas.roles:

@@ -15,6 +15,7 @@ from registry.state.acl.tables import (
     with_current_links,
 )
 from registry.state.acl.tokens import ids_error
+from registry.state.backup.restore import Indexes, last_indexes
 from registry.state.base import Refused, Transaction, max_index
 from registry.storage.store import Reader
 from registry.values.acl import (
@@ -42,8 +43,18 @@ _ANONYMOUS: Final = Token(
 
 
 def bootstrap_index(reader: Reader) -> int:
-    """The index of the last bootstrap, or 0 if a bootstrap is still allowed."""
-    return max_index(reader, _BOOTSTRAP_INDEX)
+    """The index of the last bootstrap, or 0 if a bootstrap is still allowed.
+
+    A restore counts as one. Otherwise a snapshot without tokens would open the cluster.
+    """
+    restored = last_indexes(reader)
+    return max_index(reader, _BOOTSTRAP_INDEX) or (0 if restored == Indexes() else restored.floor)
+
+
+def close_bootstrap(tx: Transaction) -> None:
+    """From now on, a bootstrap needs the reset file."""
+    if not max_index(tx, _BOOTSTRAP_INDEX):
+        tx.mark_changed(_BOOTSTRAP_INDEX)
 
 
 class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
@@ -68,8 +79,7 @@ class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True)
                     secret_id=secret, description="Master Token", policies=MANAGEMENT_LINKS
                 )
                 save_token(tx, self.completed(master))
-            if not bootstrap_index(tx):
-                tx.mark_changed(_BOOTSTRAP_INDEX)
+            close_bootstrap(tx)
 
 
 class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):

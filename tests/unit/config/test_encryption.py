@@ -57,6 +57,7 @@ def test_a_setting_that_cannot_work_is_refused(
         (ACL | VERIFY | ENCRYPT | {"server_name": "server.dc1.consul"}, [], "true true true"),
         (ACL, ["server port is not protected", "gossip is not protected"], "false false false"),
         (ACL | ENCRYPT, ["any agent with the gossip key"], "true false false"),
+        (ACL | ENCRYPT | CLIENT, ["can pose as a server"], "true false false"),
         (
             ACL | ENCRYPT | {"encrypt_verify_incoming": False, "verify_incoming_rpc": True},
             ["gossip is not protected"],

@@ -219,3 +219,12 @@ def test_acl_read_does_not_open_secrets(query: Query) -> None:
 def test_no_token_allows_a_duty_of_the_leader(command: Command) -> None:
     with pytest.raises(PermissionDenied):
         command.authorize(ALL_RIGHTS, Replica().machine.reader)
+
+
+async def test_a_malformed_token_never_gets_the_down_policy() -> None:
+    pair = Pair()
+    async with pair.lookups(down_policy="allow") as grants:
+        pair.failure = NoPath()
+        assert reads(await found(grants, "other"))
+        pair.failure = None
+        assert await found(grants, "\0") is None

@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from registry.agent.server_or_client import network_settings
@@ -22,7 +23,7 @@ from registry.rpc.caller import Caller
 from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServer
-from registry.rpc.stream import Hello, Side, Stream
+from registry.rpc.stream import Goodbye, Hello, RpcRequest, Side, Stream
 from support.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
 from support.secure_agents import security_of, until
 
@@ -184,3 +185,12 @@ async def test_the_limits_of_the_server_port() -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         with closing(writer):
             assert await asyncio.wait_for(reader.read(), 4) == b""
+
+
+async def test_a_request_after_goodbye_does_not_outlive_its_connection() -> None:
+    async with listening({}) as (server, port):
+        with closing(await dial(f"127.0.0.1:{port}", HELLO)):
+            (session,) = server._sessions
+            frames = map(msgspec.msgpack.encode, (Goodbye("end"), RpcRequest(1, "echo", b"")))
+            session.data_received(b"".join(len(raw).to_bytes(4) + raw for raw in frames))
+            assert (server.connections, session.answering) == (0, {})
