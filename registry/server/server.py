@@ -67,6 +67,7 @@ from registry.state.acl.tables import AclCommand, acl_index
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
+from registry.state.level import RaiseLevel
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -310,9 +311,10 @@ class Server:
         not all servers know. In both cases nothing was proposed.
         """
         if command.level > 1 and self.driver.is_leader:
-            needs = command.level, self.driver.configuration
-            if needs != self._level_found and not self._log_has_level(command.level):
-                validate_level(command.level, needs[1].servers, self.server_members())
+            level = command.to if isinstance(command, RaiseLevel) else command.level
+            needs = level, self.driver.configuration
+            if needs != self._level_found and not self._log_has_level(level):
+                validate_level(level, needs[1].servers, self.server_members())
                 self._level_found = needs
             if self.logins is not None:
                 command = await self.logins.prepared(command)

@@ -25,7 +25,7 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet, is_release_due
-from registry.state.level import has_level
+from registry.state.level import RaiseLevel, has_level
 from registry.state.locks import KvLock
 from registry.state.machine import StateMachine
 from registry.state.operator import SetAutopilot
@@ -280,3 +280,11 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
         server.member_changed(pool.put(server_member("a", ft_commands="1")))
         with pytest.raises(ServerTooOld):
             await server.write(KvSet(key=b"k"))
+
+
+async def test_the_level_of_the_state_stays_below_that_of_an_old_server() -> None:
+    """The level changes what commands do, so the old server would reach another state."""
+    async with one_server() as server:
+        server.attach(FakePool(server_member("a", ft_commands="2")))
+        with pytest.raises(ServerTooOld):
+            await server.write(RaiseLevel(to=3))
