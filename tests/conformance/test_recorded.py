@@ -93,8 +93,9 @@ def test_http(mode: str, number: int, tmp_path: Path) -> None:
     assert_passed(output, count)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
+    """New for each round: after a restore, the index is above the one that cases call future."""
     root = tmp_path_factory.mktemp("cluster")
     hosts = [Host("127.0.0.1")] * 4  # a case expects this address for the agent that joins itself
     with AgentCluster(root, servers=3, clients=1, config=ALLOWED, hosts=hosts) as running:

@@ -467,10 +467,11 @@ def test_usage(cli: RunCommand, stub: Stub, words: list[str], shown: str) -> Non
     assert cli("operator", "usage", "instances", *words) == (0, shown, "")
 
 
-def test_usage_of_an_agent(registry: RunCommand) -> None:
+def test_usage_of_an_agent(registry: RunCommand, agent: AgentProcess) -> None:
+    nodes = len(agent.client.get("/v1/catalog/nodes").json())  # other tests share the agent
     done = registry("operator", "usage", "instances", "-all-datacenters")
     assert (done.status, done.err) == (0, "")
-    assert "\nNodes\nDatacenter  Count\ndc1         1\n" in done.out
+    assert f"\nNodes\nDatacenter  Count\ndc1         {nodes}\n" in done.out
 
 
 # event and exec

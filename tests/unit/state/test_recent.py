@@ -111,7 +111,7 @@ def test_the_state_machine_fills_the_table(monkeypatch: pytest.MonkeyPatch) -> N
 )
 def test_the_index_of_another_cluster_is_unknown(index: int, cluster_id: str, knows: bool) -> None:
     query = ChangedAfter(index=index, cluster_id=cluster_id, parts=(Followed("services"),))
-    machine: Any = SimpleNamespace(recent=table(), index=12)
+    machine: Any = SimpleNamespace(recent=table(), index=12, reader=None)
     returned, changed = query.find(machine, "c1")
     assert changed == recent.Changed(12, "c1", ((),) if knows else (None,))
     assert returned == (index if knows else index + 1), (

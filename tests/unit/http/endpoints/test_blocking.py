@@ -111,7 +111,9 @@ def endpoints_with_index() -> Iterator[str]:
 
 
 def test_every_blocking_endpoint_is_covered() -> None:
-    assert set(endpoints_with_index()) == set(URLS) | NEVER_WAIT | OF_THE_AGENT
+    # Those of access control show only the result of their query, which `test_watchers.py` covers.
+    found = {each for each in endpoints_with_index() if not each.startswith("/v1/acl/")}
+    assert found == set(URLS) | NEVER_WAIT | OF_THE_AGENT
 
 
 class Answer(NamedTuple):
