@@ -10,7 +10,7 @@ CAMPAIGN_RUNS ?= 20000
 RANDOM_RUNS ?= 20
 
 # What each dependency is there for, in files that take seconds: HTTP, storage, formats, checks.
-LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/test_persistence.py \
+LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/local/test_persistence.py \
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
 	http/test_connections.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
