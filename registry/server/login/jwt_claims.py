@@ -30,7 +30,7 @@ def accepted_claims(payload: bytes, settings: JwtSettings, now_s: float) -> Logi
     """The mapped claims of a token. Raises `LoginRefused` if it is not valid here and now."""
     try:
         claims = msgspec.json.decode(payload)
-        registered = msgspec.convert(claims, _Registered)
+        registered = msgspec.json.decode(payload, type=_Registered)
     except (msgspec.MsgspecError, ValueError, RecursionError) as problem:
         raise LoginRefused(f"error parsing token: {problem}") from None
     if registered.iat is None and registered.nbf is None and registered.exp is None:
