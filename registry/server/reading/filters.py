@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from functools import cache, lru_cache
 from importlib.resources import files
 from typing import TYPE_CHECKING, Annotated, Any, get_args, get_origin, get_type_hints
@@ -154,10 +155,14 @@ def _parser() -> Lark:
     return Lark(grammar, parser="lalr", maybe_placeholders=False)
 
 
+#: One thread, so that concurrent requests create the parser only once.
+_creator = ThreadPoolExecutor(1, thread_name_prefix="filters")
+
+
 async def prepare_parser() -> None:
     """Create the parser in a thread if it does not exist yet: this takes 60 ms."""
     if not _parser.cache_info().currsize:
-        await asyncio.to_thread(_parser)
+        await asyncio.get_running_loop().run_in_executor(_creator, _parser)
 
 
 def compile_expression(expression: str, kind: type, *, strict: bool = False) -> Predicate:

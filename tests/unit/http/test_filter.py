@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Any
 
@@ -12,6 +13,7 @@ from hypothesis import strategies as st
 from registry.http.api import HttpError
 from registry.http.filter import TOO_LARGE, compile_filter
 from registry.http.shapes.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
+from registry.server.reading import filters
 from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
 
 PREFIX = "Failed to create boolean expression evaluator: "
@@ -283,3 +285,10 @@ def test_any_text_compiles_or_raises_http_error(expression: str) -> None:
         else:
             assert refusal is not None
             assert (refusal.status, refusal.text.startswith(PREFIX)) == (500, True)
+
+
+async def test_the_first_filters_share_one_parser() -> None:
+    """Creating it in several threads at once has failed, and answered a request with 500."""
+    filters._parser.cache_clear()
+    await asyncio.gather(*(filters.prepare_parser() for _ in range(4)))
+    assert filters._parser.cache_info().misses == 1
