@@ -372,6 +372,7 @@ def _make_server(
         autopilot=configured_autopilot(config),
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
+        serves_ui=config.ui and not config.dev_mode,  # a development agent starts empty
     )
     server = Server(
         settings,

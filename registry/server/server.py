@@ -104,6 +104,8 @@ class ServerSettings:
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.
     bootstrap: bool = False
+    #: Whether to summarize the services at the start, so that the first page need not wait for it.
+    serves_ui: bool = False
 
 
 class Server:
@@ -199,6 +201,8 @@ class Server:
             group.create_task(self.readmission.run())
             group.create_task(self.feed.run())
             group.create_task(self.datacenters.run())
+            if self.settings.serves_ui:
+                group.create_task(self.reads.summaries.find())
             if self.secondary is not None:
                 group.create_task(self.secondary.grants.run())
 

@@ -67,7 +67,7 @@ class Reads:
         self._access = access
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
-        self._summaries = Summaries(machine)
+        self.summaries = Summaries(machine)
         self._gate = gate
         self._hold_timeout_s = hold_timeout_s
         #: Called when the store cannot be read: the server must then stop (R-8).
@@ -181,7 +181,7 @@ class Reads:
             and not query.name
             and reads_whole_catalog(rights or ALL_RIGHTS)
         ):
-            index, pages = await self._summaries.find()
+            index, pages = await self.summaries.find()
             return index, pages if options.takes_pages else list(pages.rows())
         self._first_slice.begin()
         try:
