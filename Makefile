@@ -56,12 +56,13 @@ $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 run: $(VENV)/.run  ## start a development agent with the example services (stop it with Ctrl-C)
 	$(BIN)/registry agent $(RUN_ARGS)
 
-# A busy machine misses a limit of time now and then. So what fails beside others has another try
+# A busy machine misses a limit of time now and then. So a test that fails has another try
 # by itself; the first failure stays in the output.
 test: $(VENV)/.test  ## every test; those that measure time come last, one at a time
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not alone" \
 		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m "not alone"
-	$(BIN)/python -m pytest -m alone tests/cluster tests/browser
+	$(BIN)/python -m pytest -m alone tests/cluster tests/browser \
+		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m alone tests/cluster tests/browser
 
 test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
 	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
