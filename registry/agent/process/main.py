@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import logging
 import os
 import signal
@@ -17,6 +16,7 @@ import uvloop
 from registry.agent.node import AgentNode, FrontEnds
 from registry.agent.process import logs
 from registry.agent.process.banner import start_banner
+from registry.agent.process.collector import start_collector
 from registry.agent.process.ending import (
     CLOSING_S,
     LEAVING_S,
@@ -52,10 +52,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
     node.on_failure = ending.failed
     node.on_closing = lambda: ending.exit_after(CLOSING_S, _HANGS)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    # Loaded modules are never freed, and scanning them would take the garbage collector 60 ms per
-    # run.
-    gc.freeze()
-    gc.enable()
+    start_collector()
     with _pid_file(loaded.config.pid_file):
         try:
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -1,0 +1,60 @@
+"""Settings of Python's garbage collector for an agent.
+
+Reference counts free nearly all objects of an agent. The collector only finds cycles, which are
+rare, and it stops all threads while it scans. So it should scan each object few times:
+
+* Loaded modules are never scanned.
+* New objects are scanned twice at most, in groups that take a few milliseconds.
+* A full collection scans all other objects: 240 ms with 5,000 blocking queries. Python starts one
+  when many objects have become old, even if they were freed since. An agent waits until its memory
+  has really grown, or until a long time has passed.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import time
+from collections.abc import Mapping
+
+#: A collection starts when the number of objects has grown by this much. The requests in progress
+#: usually have fewer objects, so a steady load starts no collection.
+YOUNG_OBJECTS_MAX = 10_000
+
+#: A full collection is due when the number of memory blocks has doubled, and has grown by at least
+#: this much (about 100 MiB).
+GROWTH_BLOCKS_MIN = 1_000_000
+
+#: It is also due after this time, because a few blocks of garbage may hold large values.
+FULL_INTERVAL_S = 600.0
+
+_NEVER = 2**31 - 1
+_OLDEST_GENERATION = 2
+
+
+class FullCollections:
+    """Allows a full collection only when it is due; a callback of `gc`."""
+
+    def __init__(self) -> None:
+        self._postpone()
+
+    def __call__(self, phase: str, info: Mapping[str, int]) -> None:
+        if phase != "stop":
+            return
+        if info["generation"] == _OLDEST_GENERATION:
+            self._postpone()
+        elif time.monotonic() >= self._due_s or sys.getallocatedblocks() >= self._due_blocks:
+            gc.set_threshold(YOUNG_OBJECTS_MAX, 0, 0)
+
+    def _postpone(self) -> None:
+        blocks = sys.getallocatedblocks()
+        self._due_blocks = blocks + max(blocks, GROWTH_BLOCKS_MIN)
+        self._due_s = time.monotonic() + FULL_INTERVAL_S
+        gc.set_threshold(YOUNG_OBJECTS_MAX, 0, _NEVER)
+
+
+def start_collector() -> None:
+    """Switch the collector on. Call this once, when the modules of the agent are loaded."""
+    gc.freeze()
+    gc.callbacks.append(FullCollections())
+    gc.enable()
