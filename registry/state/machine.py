@@ -133,17 +133,20 @@ _tag_decoder = msgspec.msgpack.Decoder(_Tagged)
 
 
 @cache
-def _command_bounds() -> msgspec.msgpack.Decoder[Any]:
-    """The decoder that checks bounds. It is created at the first write, because that takes as long
-    as importing all other modules of this package."""
-    return bounds_decoder(COMMANDS)
+def _command_bounds(kind: type) -> msgspec.msgpack.Decoder[Any]:
+    """The decoder that checks the bounds of one type of command.
+
+    Each is created at its first use, because all together take 70 ms.
+    """
+    # The decoder of all types rejects an unknown one.
+    return bounds_decoder([kind] if kind in COMMANDS else COMMANDS)
 
 
 def encode_command(command: Command) -> bytes:
     """Encode a command for a proposal. Raises `OutOfRange` if a value is out of bounds."""
     raw = _encode(command)
     try:
-        _command_bounds().decode(raw)
+        _command_bounds(type(command)).decode(raw)
     except msgspec.ValidationError as problem:
         raise OutOfRange(f"a value is out of range: {problem}") from problem
     return raw
