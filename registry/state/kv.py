@@ -234,7 +234,7 @@ def put_entry(
     session: str,
 ) -> KvEntry | Refused:
     """Replace the current entry `existing` and return the new one. Equal values change nothing."""
-    if existing and isinstance(existing.value, SecretValue) and isinstance(value, bytes):
+    if existing and type(existing.value) is SecretValue and isinstance(value, bytes):
         remedy = "write it as a secret, or delete it first"
         return Refused(f"key {quote(key)} holds a secret: {remedy}", "conflict")
     if (
@@ -248,9 +248,10 @@ def put_entry(
     create_index = existing.create_index if existing is not None else tx.index
     entry = KvEntry(tx.index, create_index, flags, lock_index, session, value)
     tx.put(ENTRIES + key, _encode(entry))
-    _move_lock(tx, key, existing.session if existing is not None else "", session)
+    if (holder := existing.session if existing is not None else "") != session:
+        _move_lock(tx, key, holder, session)
     tx.mark_changed(_INDEX, kv_topic(key))
-    if isinstance(value, SecretValue):
+    if type(value) is SecretValue:
         tx.mark_changed(SECRETS_INDEX, SECRETS_TOPIC)
     return entry
 
@@ -426,8 +427,10 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
     If the session of its lock has ended and `KvRelease` has not released it yet, this does so
     first.
     """
-    entry = get_entry(tx, key)
-    if entry is None or not entry.session:
+    if (raw := tx.get(ENTRIES + key)) is None:
+        return None
+    entry = decode_entry(raw)
+    if not entry.session:
         return entry
     release = _pending_release(tx, entry.session.lower().encode())
     if release is None:
@@ -466,7 +469,7 @@ class KvSet(Command, tag="kv-set", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> bool | Refused:
         entry = set_key(tx, self.key, self.value, self.flags)
-        return entry if isinstance(entry, Refused) else True
+        return entry if type(entry) is Refused else True
 
 
 class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):

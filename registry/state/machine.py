@@ -347,10 +347,10 @@ class StateMachine:
         except Exception as error:
             tx.undo()
             return self._failed(entry, error)
-        if isinstance(result, Refused):
+        if type(result) is Refused:
             tx.undo()
             return result
-        if isinstance(command, old_commands.FinishRestore):
+        if type(command) is old_commands.FinishRestore:
             self._noted_ms = None
         if self._noted_ms is None or abs(tx.now_ms - self._noted_ms) >= GAP_MS:
             self._noted_ms = note_time(tx)

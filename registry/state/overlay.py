@@ -49,7 +49,7 @@ class Overlay:
     def get(self, key: bytes) -> bytes | None:
         if key in self._changes:
             return self._changes[key]
-        return self._get_below(key)
+        return self._get_below(key) if self._ranges else self._below.get(key)
 
     def _get_below(self, key: bytes) -> bytes | None:
         if any(start <= key < stop for start, stop in self._ranges):
@@ -177,11 +177,10 @@ class Overlay:
         batch = Batch()
         for start, stop in self._ranges:
             batch.delete_range(start, stop)
-        for key, value in self._changes.items():
-            if value is None:
-                batch.delete(key)
-            else:
-                batch.put(key, value)
+        batch.operations += [
+            (Batch.DELETE, key, b"") if value is None else (Batch.PUT, key, value)
+            for key, value in self._changes.items()
+        ]
         return batch
 
 
