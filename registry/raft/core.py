@@ -223,6 +223,13 @@ class RaftCore:
         """Whether this server ignores all messages until `take_part` is called."""
         return self._is_silent
 
+    def ticks_to_work(self) -> int | None:
+        """Ticks that the driver may sleep without input: until the next heartbeat or the election
+        timeout. None on a leader without peers, where nothing depends on the time."""
+        if self._leader is not None:
+            return self._leader.ticks_to_work()
+        return max(1, self._election_at - self._replica.now)
+
     # -- inputs ------------------------------------------------------------------------------
 
     def tick(self, n: int = 1) -> None:

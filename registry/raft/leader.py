@@ -341,6 +341,18 @@ class Leader:
         elif replica.config.check_quorum and not self._hears_quorum():
             self.resign_reason = "no-quorum"
 
+    def ticks_to_work(self) -> int | None:
+        """Ticks until `tick` has a message to send; None if there are no peers."""
+        if not self.peers:
+            return None
+        replica = self._replica
+        if self._transfer is not None:
+            return 1
+        for progress in self.peers.values():
+            if progress.commit_sent < min(replica.log.commit_index, progress.match):
+                return 1
+        return self._heartbeat_at + replica.config.heartbeat_ticks - replica.now
+
     def _hears_quorum(self) -> bool:
         heard = sum(map(self._is_alive, self._voting)) + self._counts_self
         return heard >= majority(len(self._voting) + self._counts_self)
@@ -436,7 +448,7 @@ class Leader:
             config, log = self._replica.config, self._replica.log
             high = min(log.last_index + 1, low + config.max_entries_per_append)
             entries = tuple(log.entries(low, high, config.max_append_bytes)) if low < high else ()
-            size = sum(len(entry.data) for entry in entries) + ENTRY_OVERHEAD_BYTES * len(entries)
+            size = sum([len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in entries])
             found = self._slices[low] = entries, size
         return found
 

@@ -20,7 +20,7 @@ class EntryKind(enum.IntEnum):
     BARRIER = 3  # once it is applied, so are all entries before it (R-68)
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True):
+class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """One position of the log."""
 
     index: int

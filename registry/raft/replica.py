@@ -162,8 +162,9 @@ class Replica:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries. A configuration among them is in force at once (R-40)."""
         self.log.append(entries)
+        configuration = EntryKind.CONFIGURATION
         for entry in entries:
-            if entry.kind is EntryKind.CONFIGURATION:
+            if entry.kind is configuration:
                 self.set_configuration(decode_configuration(entry))
 
     def truncate(self, index: int) -> None:

@@ -91,6 +91,9 @@ FOLLOWER_HOLD_S: Final = 3.0
 #: How long a leaving server waits until it is removed from the Raft configuration.
 REMOVAL_LIMIT_S = 5.0
 
+#: The commands that need `Server._prepared`, besides those above feature level 1.
+_PREPARED_COMMANDS: Final = frozenset({*RESTORE_COMMANDS, Register, Deregister})
+
 
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
@@ -314,6 +317,25 @@ class Server:
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
         not all servers know. In both cases nothing was proposed.
         """
+        kind = type(command)
+        if kind.level > 1 or kind in _PREPARED_COMMANDS:
+            prepared = await self._prepared(command)
+            if isinstance(prepared, Refused):
+                return prepared
+            command = prepared
+        entry = stamped = command.stamped(time.time_ns() // 1_000_000)
+        # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
+        if checked is not None and acl_index(self.machine.reader):
+            entry = Rechecked.around(stamped, checked)
+        result = await self.driver.submit(encode_command(entry))
+        if kind in SESSION_COMMANDS:
+            self.duties.observe(stamped, result)
+        elif type(command) is GiveOrder:
+            self.on_order(command.node)
+        return result
+
+    async def _prepared(self, command: Command) -> Command | Refused:
+        """Do the work that some commands need before they are proposed."""
         if command.level > 1 and self.driver.is_leader:
             level = command.to if isinstance(command, RaiseLevel) else command.level
             needs = level, self.driver.configuration
@@ -325,26 +347,13 @@ class Server:
         if isinstance(command, RESTORE_COMMANDS):
             if not self.driver.is_leader:
                 raise NotLeader(self.driver.leader_id)
-            prepared = await prepare_restore(self.machine, command)
-            if isinstance(prepared, Refused):
-                return prepared
-            command = prepared
+            return await prepare_restore(self.machine, command)
         if self.driver.is_leader and (
             isinstance(command, Deregister)
             or (isinstance(command, Register) and not command.service)
         ):
             await propose_in_groups(command, self.machine, self.propose)
-        stamped = command.stamped(time.time_ns() // 1_000_000)
-        entry = stamped
-        # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
-        if checked is not None and acl_index(self.machine.reader):
-            entry = Rechecked.around(stamped, checked)
-        result = await self.driver.propose(encode_command(entry))
-        if isinstance(command, SESSION_COMMANDS):
-            self.duties.observe(stamped, result)
-        if isinstance(command, GiveOrder):
-            self.on_order(command.node)
-        return result
+        return command
 
     def _log_has_level(self, level: int) -> bool:
         """Whether each server needs this feature level anyway, because the state has tokens.

@@ -55,6 +55,7 @@ _T = TypeVar("_T")
 
 _HEADER = struct.Struct(">QB")  # term, kind
 _CRC_BYTES = 4
+_CONFIGURATION = EntryKind.CONFIGURATION
 
 #: Size of the recent entries kept decoded in memory, so that a leader does not read back what it
 #: has just written. Followers that are further behind are served from the store.
@@ -128,7 +129,7 @@ class DiskLog:
             if entry.term < previous:
                 raise Corrupt(f"the Raft log goes back to term {entry.term} at {entry.index}")
             previous = entry.term
-            self._remember(entry)
+            self._remember((entry,))
         if self._terms and self.hard_state.term < self._terms[-1]:
             raise Corrupt(
                 f"the Raft log holds entries of term {self._terms[-1]}, but the term on disk is "
@@ -285,15 +286,13 @@ class DiskLog:
             # deletion that it has not merged yet.
             for index in range(entries[0].index, self.last_index() + 1):
                 batch.delete(_key(index))
-            for entry in entries:
-                batch.put(_key(entry.index), _encode_entry(entry))
+            batch.operations += map(_put_entry, entries)
         self._store.write(batch)
         # Only after the write: if the store refuses the batch, this object stays unchanged.
         self.hard_state = hard_state or self.hard_state
         if entries:
             self._truncate(entries[0].index)
-            for entry in entries:
-                self._remember(entry)
+            self._remember(entries)
 
     def compact(self, index: int) -> SnapshotMeta:
         """Drop entries up to `index`, all of which must be applied. Returns the new base."""
@@ -346,17 +345,20 @@ class DiskLog:
             if entry.index != first + offset:
                 raise LocalProtocolError(f"entries to append have a gap at {first + offset}")
 
-    def _remember(self, entry: Entry) -> None:
-        size = len(entry.data) + _ENTRY_OVERHEAD_BYTES
-        self._terms.append(entry.term)
-        self._sizes.append(size)
-        self._bytes += size
-        if entry.kind is EntryKind.CONFIGURATION:
-            self._configurations.append(decode_configuration(entry))
-        self._window.append(entry)
-        self._window_bytes += size
-        # Trim only at twice the limit, back to the limit: this keeps the cost per entry constant.
-        if self._window_bytes > 2 * self._window_bytes_max:
+    def _remember(self, entries: Sequence[Entry]) -> None:
+        total = 0
+        for entry in entries:
+            size = len(entry.data) + _ENTRY_OVERHEAD_BYTES
+            total += size
+            self._terms.append(entry.term)
+            self._sizes.append(size)
+            if entry.kind is _CONFIGURATION:
+                self._configurations.append(decode_configuration(entry))
+        self._bytes += total
+        self._window += entries
+        self._window_bytes += total
+        # Trim a sixteenth at a time: the cost per entry is constant, and one trim stays short.
+        if self._window_bytes > self._window_bytes_max * 17 // 16:
             self._trim_window()
 
     def _trim_window(self) -> None:
@@ -432,12 +434,13 @@ def _key(index: int) -> bytes:
     return _LOG + encode_u64(index)
 
 
-def _encode_entry(entry: Entry) -> bytes:
-    header = _HEADER.pack(entry.term, entry.kind)
+def _put_entry(entry: Entry) -> tuple[int, bytes, bytes]:
+    """The operation of a `Batch` that stores the entry."""
+    payload = _HEADER.pack(entry.term, entry.kind) + entry.data
     # The checksum also covers the index, which is in the key, so that a misplaced record is
     # detected.
-    checksum = zlib.crc32(entry.data, zlib.crc32(header, entry.index & 0xFFFFFFFF))
-    return checksum.to_bytes(_CRC_BYTES, "big") + header + entry.data
+    checksum = zlib.crc32(payload, entry.index & 0xFFFFFFFF)
+    return Batch.PUT, _LOG + encode_u64(entry.index), checksum.to_bytes(_CRC_BYTES) + payload
 
 
 def _decode_entry(key: bytes, value: bytes) -> Entry:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -55,6 +56,8 @@ logger = logging.getLogger("registry.raft")
 #: That is one or two milliseconds of work. A request takes several iterations of the event loop,
 #: and each may have to wait for one such step.
 _STEP_ENTRIES = 64
+
+_LEADER = RaftRole.LEADER  # each request needs it, and members of an enum are slow to look up
 
 
 class RaftDriver:
@@ -107,8 +110,12 @@ class RaftDriver:
         self._commit = GroupCommit(parts, self._compaction, self._inbox.wake)
         #: A request may replace the core while the server is blank, never later.
         self._core: RaftCore = self._startup.recover(self._compaction.install)
-        self._ticks = Ticks(settings, clock)
-        self._proposals = Proposals(settings)
+        self._ticks = Ticks(settings, clock, self._inbox.wake)
+        self._clock = self._ticks.clock
+        # Each read asks for one of these two times. They are kept until the core changes.
+        self._has_lease_until_s = -math.inf
+        self._contact_at_s: float | None = None
+        self._proposals = Proposals(settings, self._inbox.wake)
         self._reads = WaitingReads()
         self._is_running = False
         self._has_ended = False
@@ -148,8 +155,6 @@ class RaftDriver:
         self._is_running = True
         self._tasks = tasks
         self._commit.begin()
-        self._ticks.restart()
-        tasks.create_task(self._ticks.keep_waking(self._inbox.wake), name="raft-ticks")
         self._compaction.begin(tasks)
         if voter_ids(self.configuration) == (self.server_id,):
             # No other server can lead, so there is no reason to wait for the timeout.
@@ -159,6 +164,8 @@ class RaftDriver:
     def _fail_all_requests(self) -> None:
         """Mark the loop as ended, and fail all waiting requests."""
         self._is_running, self._has_ended = False, True
+        self._ticks.sleep(None)
+        self._forget_times()
         self._proposals.end()
         self._reads.end()
         for waiters in (self._leadership_ended, self._leader_changed, self._configuration_changed):
@@ -178,23 +185,31 @@ class RaftDriver:
         A follower that catches up has thousands of entries to write and apply. It does so in steps
         of a few milliseconds, and handles messages in between.
         """
+        self._forget_times()
+        self._ticks.start()
         self._ticks.advance(self._core)
         self._commit.settle(self._core)
         for message in self._inbox.take_messages(_STEP_ENTRIES):
             self._deliver(message)
         for request in self._inbox.take_requests():
             request()
-        self._proposals.append_to(self._core)
-        self._reads.begin(self._core)
+        core = self._core
+        self._proposals.append_to(core, is_syncing=not self._commit.is_idle)
+        self._reads.begin(core)
         entries = 0
-        while self._core.has_ready():
+        while core.has_ready():
             if entries >= _STEP_ENTRIES:
                 self._inbox.wake()
                 break
-            ready = self._core.ready()
+            ready = core.ready()
             entries += len(ready.entries) + len(ready.committed)
             self._execute(ready)
         self._publish_configuration()
+        self._ticks.sleep(core.ticks_to_work())
+        self._forget_times()  # a callback may have asked in the middle of the step
+
+    def _forget_times(self) -> None:
+        self._has_lease_until_s, self._contact_at_s = -math.inf, None
 
     def _deliver(self, message: AnyMessage) -> None:
         core = self._core
@@ -288,26 +303,36 @@ class RaftDriver:
         stopped. Repeat it only if that is safe (R-66). Cancelling the call does not withdraw the
         command.
         """
+        return await self.submit(data)
+
+    def submit(self, data: bytes, kind: EntryKind = EntryKind.COMMAND) -> asyncio.Future[Any]:
+        """Like `propose`, but queues the entry at once and returns the future of its result."""
         if len(data) > (limit := self._core.config.max_entry_bytes):
             raise TooLarge(f"a command of {len(data)} bytes is over the limit of {limit}")
-        return await self._enqueue(data, EntryKind.COMMAND)
+        if not self.is_leader:
+            raise NotLeader(self.leader_id or None)
+        return self._proposals.add(data, kind)
 
     async def barrier(self) -> None:
         """Return once all earlier proposals are applied here (R-68). Raises like `propose`."""
-        await self._enqueue(b"", EntryKind.BARRIER)
+        await self.submit(b"", EntryKind.BARRIER)
 
     def try_lease_read(self) -> bool:
         """Whether the applied state may answer a default read now, under the lease (R-36)."""
-        if not self._is_running:
+        if self._clock() < self._has_lease_until_s:
+            return True
+        if not self.is_leader:
             return False
         core = self._core
-        if self._ticks.is_due():
-            # The process may have been paused since the last tick. Count the missed ticks, or an
-            # expired lease would still look valid.
-            self._ticks.advance(core)
+        # The driver may have slept, or the process was paused. Count the missed ticks, or an
+        # expired lease would still look valid.
+        if self._ticks.advance(core):
             self._inbox.wake()
         index = core.lease_read_index()
-        return index is not None and index <= core.applied_index
+        if index is None or index > core.applied_index:
+            return False
+        self._has_lease_until_s = self._ticks.next_at_s  # only a tick or a step can end it
+        return True
 
     async def read_barrier(self, consistent: bool = False) -> None:
         """Return once the applied state may answer a read: under the lease, or after a heartbeat
@@ -422,13 +447,6 @@ class RaftDriver:
         """Report that the process of `peer` has ended, as far as the network shows."""
         self._inbox.submit(lambda: self._core.gone(peer))
 
-    def _enqueue(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
-        if not self.is_leader:
-            raise NotLeader(self.leader_id or None)
-        future = self._proposals.add(data, kind)
-        self._inbox.wake()
-        return future
-
     async def _request(self, begin: Callable[[asyncio.Future[Any]], None]) -> Any:
         """Run `begin(future)` in the loop's next step and return the future's result. Errors that
         `begin` raises are raised here."""
@@ -463,7 +481,7 @@ class RaftDriver:
 
     @property
     def is_leader(self) -> bool:
-        return self.role is RaftRole.LEADER
+        return self._is_running and self._core.role is _LEADER
 
     @property
     def leader_id(self) -> str:
@@ -528,12 +546,14 @@ class RaftDriver:
     def last_contact_ms(self) -> int:
         """Milliseconds since the last message from a leader: 0 on the leader itself, `NEVER_MS` if
         there was none since the start."""
-        if self.is_leader:
-            return 0
-        ticks = self._core.last_contact_ticks
-        if ticks is None or not self._is_running:
-            return NEVER_MS
-        return int(ticks * self._settings.tick_ms + self._ticks.ms_since_last())
+        if self._contact_at_s is None:
+            if self.is_leader:
+                return 0
+            ticks = self._core.last_contact_ticks
+            if ticks is None or not self._is_running:
+                return NEVER_MS
+            self._contact_at_s = self._ticks.time_of(ticks)
+        return int((self._clock() - self._contact_at_s) * 1000)
 
     def statistics(self) -> dict[str, str]:
         """The block "raft" of the agent's `Stats`, with the keys that the HTTP API uses."""

@@ -5,14 +5,19 @@ The core receives messages and requests only within a step, never inside a callb
 All due ticks are counted before any other input, so that the core never takes an old contact for a
 recent one. After a gap of many ticks (the process or the machine was paused) the core ends its
 leases before it answers any read (R-37).
+
+Ticks are counted, not awaited: one timer wakes the driver at the first tick that has work.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from registry.raft.core import RaftCore
 from registry.raft.messages import AnyMessage, AppendRequest
@@ -24,7 +29,16 @@ logger = logging.getLogger("registry.raft")
 #: count as clock jumps.
 _PAUSE_WARNING_MS = 200
 
+#: Pauses that `Ticks.time_of` remembers.
+_PAUSES_MAX = 64
+
+#: Timers of the event loop count whole milliseconds, and may fire that much too early.
+_TIMER_MARGIN_S = 0.001
+
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
+
+#: Seconds of a monotonic clock, including time in suspend if the platform allows (R-37).
+_steady_clock = time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 
 
 class Inbox:
@@ -38,7 +52,8 @@ class Inbox:
         self._messages_max = messages_max
         self._messages: list[AnyMessage] = []
         self._requests: list[Callable[[], None]] = []
-        self._is_due = asyncio.Event()
+        self._is_due = False
+        self._sleep: asyncio.Future[None] | None = None
 
     def receive(self, message: AnyMessage) -> None:
         if len(self._messages) >= self._messages_max:
@@ -54,19 +69,24 @@ class Inbox:
 
     def wake(self) -> None:
         """Schedule the next step."""
-        self._is_due.set()
+        self._is_due = True
+        if self._sleep is not None and not self._sleep.done():
+            self._sleep.set_result(None)
 
     async def wait(self) -> None:
         """Return when the next step is due."""
-        if self._is_due.is_set():
+        if self._is_due:
             await asyncio.sleep(0)  # there is work left; let other tasks run first
         else:
-            await self._is_due.wait()
-        self._is_due.clear()
+            self._sleep = asyncio.get_running_loop().create_future()
+            await self._sleep
+        self._is_due = False
 
     def take_messages(self, entries_max: int) -> list[AnyMessage]:
         """Remove and return the oldest messages, until they contain `entries_max` log entries. The
         rest stays for the next step."""
+        if not self._messages:
+            return []
         entries = taken = 0
         while taken < len(self._messages) and entries < entries_max:
             message = self._messages[taken]
@@ -85,39 +105,38 @@ class Inbox:
 
 
 class Ticks:
-    """Counts ticks of `settings.tick_ms`; `clock` returns seconds."""
+    """Counts ticks of `settings.tick_ms`, and calls `wake` when one has work.
 
-    def __init__(self, settings: RaftSettings, clock: Callable[[], float] | None) -> None:
-        self._clock = clock or _steady_clock
-        self._tick_ms = settings.tick_ms
+    `clock` returns seconds. For a leader without peers the time stands still.
+    """
+
+    def __init__(
+        self, settings: RaftSettings, clock: Callable[[], float] | None, wake: Callable[[], None]
+    ) -> None:
+        self.clock = clock or _steady_clock
+        self._wake = wake
         self._tick_s = settings.tick_ms / 1000
-        self._ticks_max = max(1, settings.election_ticks // 2)
-        self.restart()
+        self._late_ticks_max = max(1, settings.election_ticks // 2)
+        # After a longer sleep, a follower could not tell its own pause from a silent leader.
+        # Heartbeats come more often, so the timer of a follower with a leader never fires.
+        self._sleep_ticks_max = max(1, settings.election_ticks // 4)
+        #: The time of the next tick; infinite while the time stands still.
+        self.next_at_s = math.inf
+        self._count = 0  # ticks passed to the core
+        self._wakes_at = 0  # the count for which the timer is set
+        self._timer: asyncio.TimerHandle | None = None
+        self._pauses: deque[tuple[int, int]] = deque(maxlen=_PAUSES_MAX)  # count, ticks left out
 
-    def restart(self) -> None:
-        """Start counting from now."""
-        self._ticked_at = self._clock()
-
-    async def keep_waking(self, wake: Callable[[], None]) -> None:
-        """Call `wake` about once per tick, until cancelled."""
-        while True:
-            await asyncio.sleep(self._tick_s)
-            wake()
-
-    def is_due(self) -> bool:
-        return self._clock() - self._ticked_at >= self._tick_s
-
-    def ms_since_last(self) -> float:
-        return (self._clock() - self._ticked_at) * 1000
-
-    def advance(self, core: RaftCore) -> None:
-        """Pass all due ticks to the core."""
-        ticks = int((self._clock() - self._ticked_at) / self._tick_s)
-        if ticks <= 0:
-            return
-        self._ticked_at += ticks * self._tick_s
-        if ticks > self._ticks_max:
-            jump_ms = ticks * self._tick_ms
+    def advance(self, core: RaftCore) -> bool:
+        """Pass all due ticks to the core. Returns whether there were any."""
+        late_s = self.clock() - self.next_at_s
+        if late_s < 0:
+            return False
+        ticks = 1 + int(late_s / self._tick_s)
+        self.next_at_s += ticks * self._tick_s
+        ticks_max = self._late_ticks_max + max(0, self._wakes_at - self._count - 1)
+        if ticks > ticks_max:
+            jump_ms = ticks * self._tick_s * 1000
             logger.log(
                 logging.DEBUG if jump_ms < _PAUSE_WARNING_MS else logging.WARNING,
                 "the clock jumped by %d ms: the process or the machine was paused",
@@ -126,10 +145,42 @@ class Ticks:
             # Messages that arrived during the pause are not handled yet. So the jump ends all
             # leases, but must not make the timeouts expire by itself.
             core.clock_jumped()
-            ticks = self._ticks_max
+            self._pauses.append((self._count, ticks - self._late_ticks_max))
+            ticks = self._late_ticks_max
+        self._count += ticks
         core.tick(ticks)
+        return True
 
+    def start(self) -> None:
+        """Count from now on, if the time stands still."""
+        if self.next_at_s == math.inf:
+            self.next_at_s = self.clock() + self._tick_s
 
-def _steady_clock() -> float:
-    """Seconds of a monotonic clock, including time in suspend if the platform allows (R-37)."""
-    return time.clock_gettime(_CLOCK) if _CLOCK is not None else time.monotonic()
+    def sleep(self, ticks: int | None) -> None:
+        """Set the timer to `ticks` after the last tick. None stops the timer and the time."""
+        if ticks is None:
+            self.next_at_s = math.inf
+            self._cancel_timer()
+            return
+        ticks = min(ticks, self._sleep_ticks_max)
+        # A busy leader changes between 1 and more with each write. It keeps the earlier timer.
+        if self._timer is not None and self._wakes_at - self._count in (1, ticks):
+            return
+        self._cancel_timer()
+        self._wakes_at = self._count + ticks
+        delay_s = self.next_at_s + (ticks - 1) * self._tick_s - self.clock() + _TIMER_MARGIN_S
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+
+    def time_of(self, ticks_ago: int) -> float:
+        """The time of an earlier tick, in seconds of the clock."""
+        left_out = sum(ticks for at, ticks in self._pauses if at >= self._count - ticks_ago)
+        return self.next_at_s - (1 + ticks_ago + left_out) * self._tick_s
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._wake()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

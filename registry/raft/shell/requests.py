@@ -5,15 +5,26 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any
+
+import msgspec
 
 from registry.errors import NotLeader, OutcomeUnknown, Overloaded, Rejected, Unavailable
 from registry.raft.core import RaftCore
 from registry.raft.messages import Entry, EntryKind
-from registry.raft.ready import Ready
+from registry.raft.ready import RaftRole, Ready
 from registry.raft.shell.settings import RaftSettings
+
+#: A group of this many proposals, or of this size, gains nothing by waiting for more.
+GROUP_ENTRIES = 64
+_GROUP_BYTES = 64 << 10
+
+#: Smaller groups wait while this many groups are not committed. With two, the followers can write
+#: one group while the replies for the other one are on their way.
+_GROUPS_IN_FLIGHT = 2
 
 
 def fail(future: asyncio.Future[Any], error: Exception) -> None:
@@ -44,8 +55,7 @@ class Waiters(list[asyncio.Future[None]]):
             fail(future, NotLeader(leader_id))
 
 
-@dataclass(slots=True)
-class _Proposal:
+class _Proposal(msgspec.Struct):
     """A command, and the future for its result."""
 
     data: bytes
@@ -61,32 +71,55 @@ class Proposals:
 
     A proposal that fails before the append will definitely not take effect. After the append, the
     outcome of a failure is unknown (R-66).
+
+    A group costs a storage write, a sync and messages, whatever its size. So proposals gather while
+    the disk or the followers are busy with earlier groups: the slower these are, the larger the
+    groups. A single writer never waits (R-11).
     """
 
-    def __init__(self, settings: RaftSettings) -> None:
+    def __init__(self, settings: RaftSettings, wake: Callable[[], None]) -> None:
+        """`wake` schedules the driver's next step, which must call `append_to`."""
         self._settings = settings
+        self._wake = wake
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._group_ends: deque[int] = deque(maxlen=_GROUPS_IN_FLIGHT)  # their last indexes
+        self._waiting_bytes = 0
         self._waiting: list[_Proposal] = []
         self._appended: dict[int, _Proposal] = {}  # by index
         self._bytes = 0  # of the waiting and the appended proposals
 
     def add(self, data: bytes, kind: EntryKind) -> asyncio.Future[Any]:
         """Queue a command; returns a future for its result. Raises `Overloaded`."""
-        count = len(self._waiting) + len(self._appended)
+        waiting, size = len(self._waiting), len(data)
+        count = waiting + len(self._appended)
         # The core has the same limits, but would refuse the whole group because of its last member.
-        too_many_bytes = self._bytes + len(data) > self._settings.proposal_bytes_max
+        too_many_bytes = self._bytes + size > self._settings.proposal_bytes_max
         if count >= self._settings.proposals_max or too_many_bytes:
             raise Overloaded(f"{count} commands are waiting to be committed; retry later")
-        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()  # kept, because this makes a system call
+        future: asyncio.Future[Any] = self._loop.create_future()
         self._waiting.append(_Proposal(data, kind, future))
-        self._bytes += len(data)
+        self._bytes += size
+        self._waiting_bytes += size
+        if not waiting or waiting + 1 == GROUP_ENTRIES or self._waiting_bytes >= _GROUP_BYTES:
+            self._wake()
         return future
 
-    def append_to(self, core: RaftCore) -> None:
-        """Append all waiting proposals, with one call per run of the same kind."""
-        if not self._waiting:
+    def _keeps_gathering(self, core: RaftCore, is_syncing: bool) -> bool:
+        """Whether the proposals wait. Each event that ends the wait is the input of a step."""
+        is_full = len(self._waiting) >= GROUP_ENTRIES or self._waiting_bytes >= _GROUP_BYTES
+        if is_full or not self._appended or core.role is not RaftRole.LEADER:
+            return False
+        ends = self._group_ends
+        return is_syncing or (len(ends) == _GROUPS_IN_FLIGHT and ends[0] > core.commit_index)
+
+    def append_to(self, core: RaftCore, *, is_syncing: bool) -> None:
+        """Append the waiting proposals if they are due, with one call per run of the same kind."""
+        if not self._waiting or self._keeps_gathering(core, is_syncing):
             return
-        proposals, self._waiting = self._waiting, []
-        for kind, group in itertools.groupby(proposals, key=lambda proposal: proposal.kind):
+        proposals, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        for kind, group in itertools.groupby(proposals, key=attrgetter("kind")):
             batch = list(group)
             try:
                 positions = core.propose([proposal.data for proposal in batch], kind)
@@ -98,6 +131,7 @@ class Proposals:
             for proposal, (term, index) in zip(batch, positions, strict=True):
                 proposal.term = term
                 self._appended[index] = proposal
+        self._group_ends.append(core.last_index)
 
     def expect(self, term: int, index: int, future: asyncio.Future[Any]) -> None:
         """Resolve `future` when the entry with this term and index is applied."""
@@ -107,6 +141,8 @@ class Proposals:
         self, entries: Sequence[Entry], results: Sequence[Any], leader_id: str | None
     ) -> None:
         """Resolve the futures of applied entries with their results."""
+        if not self._appended:
+            return
         for entry, result in zip(entries, results, strict=True):
             appended = self._appended.pop(entry.index, None)
             if appended is None:
@@ -127,6 +163,8 @@ class Proposals:
             self._bytes -= len(appended.data)
             fail(appended.future, OutcomeUnknown(f"outcome unknown: {reason}"))
         self._appended.clear()
+        self._group_ends.clear()
+        self._wake()  # the waiting proposals fail in the next step
 
     def end(self) -> None:
         self.fail_appended("the server stopped")
@@ -179,8 +217,7 @@ class WaitingReads:
 
     def wake(self, core: RaftCore) -> None:
         """Resolve the confirmed reads whose index is applied."""
-        applied = core.applied_index
-        while self._confirmed and self._confirmed[0][0] <= applied:
+        while self._confirmed and self._confirmed[0][0] <= core.applied_index:
             heapq.heappop(self._confirmed)[2].resolve()
 
     def leadership_lost(self, leader_id: str | None) -> None:

@@ -837,3 +837,18 @@ def test_a_memory_log_refuses_invalid_operations() -> None:
     assert [e.index for e in log.entries(1, 4, 1)] == [1]
     assert log.compact(2).index == 2
     assert (log.term(1), log.term(2), log.term(3)) == (None, 1, 2)
+
+
+def test_a_driver_that_sleeps_until_the_next_work_misses_no_message() -> None:
+    cores, rng = Cores("a", "b", "c", heartbeat_ticks=5), random.Random(1)
+    leader = cores.elect("a")
+    for core in [*[leader] * 30, cores["b"]]:
+        if rng.random() < 0.5:
+            leader.propose(b"x")
+        cores.settle()
+        ticks = core.ticks_to_work()
+        assert ticks is not None
+        core.tick(ticks - 1)
+        assert not core.has_ready()
+        core.tick()
+        assert core.has_ready()

@@ -38,6 +38,7 @@ from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import NEVER_MS
+from registry.raft.shell.requests import GROUP_ENTRIES
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import KEPT, FileSnapshots, write_snapshot
 from registry.storage.keys import STATE, decode_u64, encode_u64
@@ -282,7 +283,7 @@ class TestOneServer:
                 second = group.create_task(driver.propose(b"two"))
                 for _ in range(20):
                     await asyncio.sleep(0)
-                assert driver.last_index == driver.commit_index + 2, "the log grows meanwhile"
+                assert driver.last_index == driver.commit_index + 1, "the next group gathers"
                 assert not first.done()
                 assert not second.done()
                 store.may_sync.set()
@@ -358,7 +359,8 @@ class TestOneServer:
             hanging = group.create_task(_outcome(driver.propose(b"hangs")))
             await until(lambda: driver.last_index > driver.commit_index)
             store.fails = True
-            failing = group.create_task(_outcome(driver.propose(b"fails")))
+            large = bytes(100_000)  # does not wait for the running sync
+            failing = group.create_task(_outcome(driver.propose(large)))
             await until(lambda: bool(causes))
             assert isinstance(causes[0], StorageError)
             assert (await hanging, await failing) == (OutcomeUnknown, OutcomeUnknown)
@@ -459,17 +461,33 @@ class TestOneServer:
         async with running(driver):
             await until(lambda: {p.name for p in tmp_path.iterdir()} == {"1-4-ab", "1-5-ab"})
 
-    async def test_a_pause_is_noticed_before_the_next_read(self) -> None:
+    async def test_a_single_server_has_no_ticks(self, caplog: pytest.LogCaptureFixture) -> None:
         now = [100.0]
         driver = single(MemoryStore(), clock=lambda: now[0])
         async with running(driver), asyncio.timeout(5):
             await driver.wait_for_leader()
             await driver.barrier()
-            seen: list[str] = []
-            driver._core.clock_jumped = lambda: seen.append("jump")  # type: ignore[method-assign]
+            assert driver._ticks._timer is None
             now[0] += 30
-            driver.try_lease_read()
-            assert seen == ["jump"]
+            assert driver.try_lease_read()
+            await driver.barrier()
+        assert not driver.try_lease_read()
+        assert "jumped" not in caplog.text
+
+    async def test_a_full_group_does_not_wait_for_the_running_sync(self) -> None:
+        store = SlowSyncStore()
+        async with running(driver := single(store)), asyncio.timeout(10):
+            await driver.wait_for_leader()
+            await driver.barrier()
+            store.may_sync.clear()
+            results = []
+            for _ in range(1 + GROUP_ENTRIES):
+                assert driver.last_index <= driver.commit_index + 1
+                results.append(driver.submit(b"x"))
+                await asyncio.sleep(0)
+            await until(lambda: driver.last_index == driver.commit_index + len(results))
+            store.may_sync.set()
+            await asyncio.gather(*results)
 
 
 async def _outcome(operation: Any) -> type[BaseException] | None:
@@ -556,7 +574,66 @@ def trio() -> Trio:
     return trio
 
 
+@contextlib.asynccontextmanager
+async def led_by_a(trio: Trio, now: list[float]) -> AsyncIterator[RaftDriver]:
+    """Run the servers on a clock that the test moves, and yield the leader."""
+    leader, *_ = [trio.build(server_id, clock=lambda: now[0]) for server_id in "abc"]
+    async with running(*trio.drivers.values()), asyncio.timeout(20):
+        await asyncio.sleep(0)
+        for _ in range(STEADY.sticky_ticks):  # after a start, servers give no votes for this long
+            now[0] += STEADY.tick_ms / 1000 + 1e-9
+            for driver in trio.drivers.values():
+                driver._step()
+        leader.campaign()
+        await until(lambda: all(each.leader_id == "a" for each in trio.drivers.values()))
+        await leader.barrier()
+        yield leader
+
+
 class TestThreeServers:
+    @pytest.mark.parametrize("seed", range(4))
+    async def test_a_lease_ends_in_time_without_a_step(self, trio: Trio, seed: int) -> None:
+        now, rng = [100.0], random.Random(seed)
+        async with led_by_a(trio, now) as leader:
+            ends_s = now[0] + leader._core.config.lease_ticks * STEADY.tick_ms / 1000
+            while now[0] < ends_s + 0.1:
+                assert leader.try_lease_read() == (now[0] < ends_s)
+                now[0] += rng.uniform(0, 0.01 * (1 + seed**2))
+
+    async def test_a_transfer_ends_the_lease_within_a_tick(self, trio: Trio) -> None:
+        async with led_by_a(trio, [100.0]) as leader:
+            assert leader.try_lease_read()
+            await leader.transfer("b")
+            assert not leader.try_lease_read()
+
+    async def test_a_pause_is_noticed_before_the_next_read(self, trio: Trio) -> None:
+        now = [100.0]
+        async with led_by_a(trio, now) as leader:
+            follower = trio.drivers["b"]
+            trio.network.isolate("b")
+            follower._step()
+            assert (leader.try_lease_read(), follower.last_contact_ms()) == (True, 0)
+            now[0] += 30
+            assert (leader.try_lease_read(), follower.last_contact_ms()) == (False, 30_000)
+            follower._step()
+            assert (follower.leader_id, follower.last_contact_ms()) == ("a", 30_000)
+            trio.network.heal()
+            await leader.read_barrier(consistent=True)
+            await until(lambda: follower.last_contact_ms() == 0)
+
+    async def test_gathering_proposals_are_refused_when_leadership_ends(self, trio: Trio) -> None:
+        async with running(*trio.drivers.values()), asyncio.timeout(20):
+            leader = await trio.leader()
+            await leader.barrier()
+            trio.network.isolate(leader.server_id)
+            results = []
+            for _ in range(3):
+                await until(lambda: leader._commit.is_idle)
+                results.append(leader.submit(b"x"))
+                leader._step()
+            outcomes = [await _outcome(result) for result in results]
+            assert outcomes == [OutcomeUnknown, OutcomeUnknown, NotLeader]
+
     async def test_replicate_to_all(self, trio: Trio) -> None:
         async with running(*trio.drivers.values()), asyncio.timeout(20):
             leader = await trio.leader()
