@@ -64,7 +64,9 @@ _KV_ACCESS: Final = {
 }
 
 
-class KvOperation(msgspec.Struct, frozen=True, kw_only=True, tag="kv", omit_defaults=True):
+class KvOperation(
+    msgspec.Struct, frozen=True, gc=False, kw_only=True, tag="kv", omit_defaults=True
+):
     """`index` is the expected modify index for cas, delete-cas and check-index.
 
     `or_empty` only applies to `get`: a missing key is returned with an empty value.
@@ -106,7 +108,7 @@ _CatalogOperation = NodeOperation | ServiceOperation | CheckOperation
 TxnOperation = KvOperation | _CatalogOperation
 
 
-class KvResult(msgspec.Struct, frozen=True):
+class KvResult(msgspec.Struct, frozen=True, gc=False):
     """A key and its entry. The value is only included for `get` and `get-tree`."""
 
     key: bytes
@@ -208,9 +210,10 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
     visible = _visible_results
 
     def apply(self, tx: Transaction) -> TxnOutcome:
-        for operation in self.operations:
-            if isinstance(operation, KvOperation):
-                kv.entry_to_change(tx, operation.key)  # an ended session must hold no lock here
+        if kv.is_release_due(tx):  # an ended session must hold no lock on these keys
+            for operation in self.operations:
+                if isinstance(operation, KvOperation):
+                    kv.entry_to_change(tx, operation.key)
         outcome = _too_large_to_read(tx, self.operations) or _run(tx, self.operations)
         if outcome.errors:
             tx.undo()
@@ -232,7 +235,7 @@ def value_writes(given: Command | TxnOperation) -> Sequence[ValueWrite]:
 def carries_secret(command: Command) -> bool:
     if type(command) is kv.KvSet:  # the most frequent command
         return isinstance(command.value, SecretValue)
-    return any(isinstance(write.value, SecretValue) for write in value_writes(command))
+    return SecretValue in {type(write.value) for write in value_writes(command)}
 
 
 class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
@@ -288,6 +291,8 @@ def _for_each(
 ) -> tuple[list[Any], tuple[TxnError, ...]]:
     """The results of `step` for all operations, and an error for each one that it refused."""
     results = [step(tx, op) for op in ops]
+    if Refused not in map(type, results):
+        return results, ()
     refusals = ((at, each) for at, each in enumerate(results) if isinstance(each, Refused))
     return results, tuple(TxnError(at, each.reason) for at, each in refusals)
 
@@ -359,9 +364,9 @@ def _failed(action: str, op: KvOperation, reason: str) -> Refused:
 
 
 def _without_value(key: bytes, entry: KvEntry | Refused) -> _Outcome:
-    if isinstance(entry, Refused):
+    if not isinstance(entry, KvEntry):
         return entry
-    value = SecretValue() if isinstance(entry.value, SecretValue) else b""
+    value = b"" if isinstance(entry.value, bytes) else SecretValue()
     return [KvResult(key, msgspec.structs.replace(entry, value=value))]
 
 

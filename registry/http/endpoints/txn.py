@@ -45,6 +45,7 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
+from registry.http.shapes.txn_bodies import plain_kv_operations
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import parse_options, with_origin, write
 from registry.state.base import ReadResult
@@ -179,7 +180,11 @@ class TxnObject(TypedDict):
 )
 async def run(request: ApiRequest) -> ApiResponse:
     """Run several operations in a transaction."""
-    operations = _operations(request, await _decoded(request))
+    limits = request.agent.config.limits
+    limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
+    body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
+    plain = plain_kv_operations(body, limits.kv_max_value_size)
+    operations = plain or _operations(request, _decoded(body))
     try:
         return await _run(request, operations)
     except OperationsDenied as denial:
@@ -241,11 +246,9 @@ def _result_json(result: KvResult | Node | Service | Check) -> dict[str, Any]:
 # Reading the body
 
 
-async def _decoded(request: ApiRequest) -> list[Any]:
-    """Decode the list in the body. Raise `HttpError` 413 if it is too large, or 400."""
-    limits = request.agent.config.limits
-    limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
-    value = decode_json(await body_within(request, limit, _LENGTH_LIMIT_HELP), _UNREADABLE)
+def _decoded(body: bytes) -> list[Any]:
+    """Decode the list in the body. Raise `HttpError` 413 if it is too long, or 400."""
+    value = decode_json(body, _UNREADABLE)
     if not isinstance(value, list | None):
         raise _UNREADABLE.error("json: cannot unmarshal a value that is no list into api.TxnOps")
     if value is not None and len(value) > OPERATIONS_MAX:
