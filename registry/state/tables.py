@@ -9,7 +9,14 @@ from typing import Generic, TypeVar
 import msgspec
 
 from registry.state.overlay import Overlay
-from registry.storage.keys import STATE, decode_part, decode_u64, encode_part, encode_parts
+from registry.storage.keys import (
+    SEPARATOR,
+    STATE,
+    decode_part,
+    decode_u64,
+    encode_part,
+    encode_parts,
+)
 from registry.storage.store import Reader, prefix_stop
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -30,7 +37,9 @@ class Table(Generic[T]):
         self.decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(record).decode
 
     def key(self, *parts: str) -> bytes:
-        return self.prefix + encode_parts(*parts)
+        if not parts or "\0" in "".join(parts):
+            return self.prefix + encode_parts(*parts)
+        return self.prefix + "\0\0".join(parts).encode() + SEPARATOR  # nothing to escape
 
     def get(self, reader: Reader, *parts: str) -> T | None:
         raw = reader.get(self.key(*parts))

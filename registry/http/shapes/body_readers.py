@@ -245,7 +245,7 @@ def read_fields(value: Any, table: Fields, path: str, *, lenient: bool = False) 
                 continue
             raise BodyError(f'json: unknown field "{key}"{absence_reason(key)}')
         if item is not None:
-            found[field.name] = field.read(item, f"{path}.{key}")
+            found[field.name] = field.read.read(item, f"{path}.{key}")
     return found
 
 

@@ -130,6 +130,8 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     def _changed_node(self, reader: Reader) -> Node | None:
         """The node to write, or None if the stored one stays."""
         existing = get_node(reader, self.node)
+        if existing is not None and self.skip_node_update:
+            return None
         tagged_addresses, meta = self.tagged_addresses, self.node_meta
         if existing is not None and self.keep_node_details:
             tagged_addresses, meta = existing.tagged_addresses, existing.meta
@@ -141,9 +143,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             tagged_addresses=tagged_addresses,
             meta=meta,
         )
-        if existing is not None and (self.skip_node_update or _is_same(node, existing)):
-            return None
-        return node
+        return None if _is_same(node, existing) else node
 
     def _apply_node(self, tx: Transaction) -> Refused | None:
         node = self._changed_node(tx)
@@ -156,7 +156,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         service = prepare_service(self.service)
         if isinstance(service, Refused):
             return service
-        refused = set_service(tx, msgspec.structs.replace(service, node=self.node))
+        refused = set_service(tx, msgspec.structs.replace(service, node=self.node), has_node=True)
         return refused and Refused(f"failed inserting service: {refused.reason}")
 
     def _apply_checks(self, tx: Transaction) -> Refused | None:
@@ -169,7 +169,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             )
             if check.node != self.node:
                 return Refused(f'check node "{check.node}" does not match node "{self.node}"')
-            if (refused := set_check(tx, check)) is not None:
+            if (refused := set_check(tx, check, has_node=True)) is not None:
                 return Refused(f'failed inserting check: {refused.reason} on node "{check.node}"')
         return None
 
@@ -364,13 +364,13 @@ def delete_node(tx: Transaction, name: str) -> None:
 # Service instances
 
 
-def set_service(tx: Transaction, service: Service) -> Refused | None:
-    """Create or replace an instance on a registered node."""
+def set_service(tx: Transaction, service: Service, *, has_node: bool = False) -> Refused | None:
+    """Create or replace an instance on a registered node. `has_node` saves the node's lookup."""
     node = service.node
     existing = get_service(tx, node, service.id)
-    if error := metadata_error(dict(sorted((service.meta or {}).items()))):
+    if service.meta and (error := metadata_error(dict(sorted(service.meta.items())))):
         return Refused(f"Invalid Service Meta for node {node} and serviceID {service.id}: {error}")
-    if get_node(tx, node) is None:
+    if not has_node and get_node(tx, node) is None:
         return MISSING_NODE
     if not service.id:
         return Refused("failed inserting service: object missing primary index")
@@ -451,14 +451,14 @@ def _unlink_instance(tx: Transaction, service: Service) -> None:
 # Checks
 
 
-def set_check(tx: Transaction, check: Check) -> Refused | None:
-    """Create or replace a check of a registered node.
+def set_check(tx: Transaction, check: Check, *, has_node: bool = False) -> Refused | None:
+    """Create or replace a check of a registered node. `has_node` saves the node's lookup.
 
     A critical check ends the sessions that depend on it.
     """
     existing = get_check(tx, check.node, check.check_id)
     check = msgspec.structs.replace(check, status=check.status or CRITICAL)
-    if get_node(tx, check.node) is None:
+    if not has_node and get_node(tx, check.node) is None:
         return MISSING_NODE
     if not check.check_id:
         return Refused("failed inserting check: object missing primary index")
@@ -563,8 +563,8 @@ def _is_same(new: Any, old: Any) -> bool:
     """Whether `old` exists and equals `new` except for the indexes."""
     if old is None:
         return False
-    indexes = {"create_index": old.create_index, "modify_index": old.modify_index}
-    return bool(msgspec.structs.replace(new, **indexes) == old)
+    new = msgspec.structs.replace(new, create_index=old.create_index, modify_index=old.modify_index)
+    return bool(new == old)
 
 
 def _mark_service_changed(tx: Transaction, name: str) -> None:
@@ -574,8 +574,7 @@ def _mark_service_changed(tx: Transaction, name: str) -> None:
 
 def _mark_instances_changed(tx: Transaction, name: str) -> None:
     """Like `_mark_service_changed`, but also wakes readers that do not read checks."""
-    _mark_service_changed(tx, name)
-    tx.touch(instances_topic(name))
+    tx.mark_changed(service_index(name), service_topic(name), instances_topic(name))
 
 
 def _service_names_on(tx: Transaction, node: str) -> list[str]:

@@ -20,7 +20,7 @@ however large the catalog is. Only `commands` writes these tables and keeps them
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import msgspec
 
@@ -62,9 +62,8 @@ CHECKS_BY_SERVICE: Table[Pointer] = Table("catalog.checks-service", Pointer)
 CHECKS_BY_STATE: Table[Pointer] = Table("catalog.checks-state", Pointer)
 
 
-def fold(name: str) -> str:
-    """The lower-case form by which names and ids are compared."""
-    return name.lower()
+#: Returns the lower-case form by which names and ids are compared.
+fold: Callable[[str], str] = str.lower
 
 
 def get_node(reader: Reader, name: str) -> Node | None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registry.state.catalog.records import NODES
 from registry.state.overlay import Overlay
 from registry.state.tables import Table, prefixes_of
+from registry.storage.keys import encode_parts
 from registry.storage.memory import MemoryStore
 
 
@@ -77,3 +81,9 @@ def test_finds_the_longest_prefix(names: set[str], text: str) -> None:
     found = table.longest_prefix_of(state, text)
     assert (found and found.name) == next(iter(expected), None)
     assert [each.decode() for each in prefixes_of(state, raw, text.encode())] == expected
+
+
+def test_a_key_is_the_encoding_of_its_parts() -> None:
+    for count in range(4):
+        for parts in product(("", "a", "é", "\0", "a\0\0b"), repeat=count):
+            assert NODES.key(*parts) == NODES.prefix + encode_parts(*parts)
