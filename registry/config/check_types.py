@@ -17,17 +17,22 @@ def builtin_types() -> tuple[CheckType, ...]:
 
 def check_key(check: CheckDefinition) -> str:
     """Return the key of the check's type (`hooks.CheckType.key`)."""
-    selected = (kind.key for kind in builtin_types() if _selects(kind, check))
-    return check.plugin_type or next(selected, "ttl")
+    selected = _selected(check)
+    return check.plugin_type or (selected[0].key if selected else "ttl")
 
 
 def schedules(check: CheckDefinition) -> set[str]:
     """Return the schedules of all types that the check has fields of."""
-    found: set[str] = {kind.schedule for kind in builtin_types() if _selects(kind, check)}
+    found: set[str] = {kind.schedule for kind in _selected(check)}
     if key := check.plugin_type:
         found.add(next((kind.schedule for kind in builtin_types() if kind.key == key), "interval"))
     return found
 
 
-def _selects(kind: CheckType, check: CheckDefinition) -> bool:
-    return any(getattr(check, name, None) for name in kind.selected_by or (kind.key,))
+def _selected(check: CheckDefinition) -> list[CheckType]:
+    return [kind for name, kind in _selecting_fields() if getattr(check, name, None)]
+
+
+@cache
+def _selecting_fields() -> list[tuple[str, CheckType]]:
+    return [(name, kind) for kind in builtin_types() for name in kind.selected_by or (kind.key,)]

@@ -47,7 +47,7 @@ def validate_service(service: ServiceDefinition) -> None:
     """Raise `DefinitionRefused` for the first error, in the order of the API."""
     if not service.name:
         raise DefinitionRefused("Missing service name")
-    if _is_unspecified(service.address):
+    if service.address and _is_unspecified(service.address):
         raise DefinitionRefused("Invalid service address")
     if service.port > PORT_MAX:
         raise DefinitionRefused(f"Port cannot be greater than {PORT_MAX}")

@@ -42,6 +42,8 @@ class LocalRights:
             raise Rejected(f"Unknown check {quote(check_id)}")
 
     def validate_new_service(self, service: ServiceDefinition) -> None:
+        if self._rights is ALL_RIGHTS:
+            return
         if self._rights.observes and any(check.args for check in service_checks(service)):
             self._enforced().validate_new_service(service)
         self._rights.validate("service", service.name, "write")

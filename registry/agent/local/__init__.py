@@ -4,11 +4,14 @@ The rest of the agent uses `state.LocalState`, the owner of the services and che
 them (from files and over HTTP), runs the checks, stores their results, and restores everything
 after a restart.
 
-    state         the owner: changes services and checks, one change at a time
+    state         the owner: changes services and checks
+    change_queue  groups changes, so that they share a sync of the disk
     records       one service, one check
     preparing     fills in what a definition omits, validates a check and creates its runner
     maintenance   the checks of maintenance mode
     persistence   keeps registrations in the data directory
+    record_file   the file of these registrations
+    reaper        removes services that stay critical
     anti_entropy  writes the records to the catalog
     orders        executes what operators requested on other agents
 

@@ -99,6 +99,7 @@ class AntiEntropy:
         self._orders = orders
         self._clock, self._chance, self._wakeup = local.clock, local.chance, local.sync_wanted
         self._syncing = asyncio.Lock()
+        self._synced_version = -1  # of the local state, when the last successful sync began
         self._node_in_sync = False
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
@@ -184,19 +185,23 @@ class AntiEntropy:
     async def flush(self) -> None:
         """Write changes now. A failure is only logged: they are durable here, and `run` retries."""
         try:
-            await self.sync_changes()
+            await self.sync_changes(self._local.version)
         except RegistryError as problem:
             logger.error("failed to sync changes: error=%s", problem)
 
-    async def sync_changes(self) -> None:
+    async def sync_changes(self, version: int | None = None) -> None:
         """Write all marked records. Raises the first `RegistryError` after trying the others.
+
+        Does nothing if another sync has written this `version` of the local state. So callers
+        that wait together share one sync.
 
         An error can mean that the catalog differs from what we assume, for example because another
         client removed the service of a check. The next full sync therefore runs at once.
         """
         async with self._syncing:
             try:
-                await self._write_marked()
+                if version is None or version > self._synced_version:
+                    await self._write_marked()
             except RegistryError:
                 self._sync_fully_by(self._clock.monotonic())
                 raise
@@ -261,13 +266,16 @@ class AntiEntropy:
                 self._local.removed_checks[check_id] = there.service_id
 
     async def _write_marked(self) -> None:
-        await self._write_all(self._removals())
+        version = self._local.version
+        if self._local.removed_services or self._local.removed_checks:
+            await self._write_all(self._removals())
         if not self._local.removed_services and not self._local.removed_checks:
             self._local.removal_tokens.clear()
         if not self._node_in_sync:
             # First and alone: the other writes can then skip the node and run concurrently.
             await self._register_node()
         await self._write_all(self._registrations())
+        self._synced_version = version
 
     def _removals(self) -> list[CatalogWrite]:
         """Return removals, services first: removing a service in the catalog removes its checks."""
@@ -383,22 +391,22 @@ class AntiEntropy:
 
     async def _write_all(self, writes: Sequence[CatalogWrite]) -> None:
         """Run all writes, some of them concurrently. Raises the first error after all have run."""
-        places = asyncio.Semaphore(WRITES_AT_ONCE)
+        remaining = iter(writes)
         problems: list[RegistryError] = []
 
-        async def guarded(write: CatalogWrite) -> None:
-            async with places:
+        async def work() -> None:
+            for write in remaining:
                 try:
                     await write()
                 except RegistryError as problem:
                     problems.append(problem)
 
-        if len(writes) == 1:  # the usual case needs no task
-            await writes[0]()
-            return
-        async with asyncio.TaskGroup() as group:
-            for write in writes:
-                group.create_task(guarded(write))
+        if len(writes) <= 1:  # the usual case needs no task
+            await work()
+        else:
+            async with asyncio.TaskGroup() as group:
+                for _ in writes[:WRITES_AT_ONCE]:
+                    group.create_task(work())
         if problems:
             raise problems[0]
 

@@ -1,7 +1,6 @@
 """Stores registrations and TTL states in the data directory, so that they survive a restart.
 
-    services/HASH       a service registered over HTTP
-    checks/HASH         a check registered over HTTP
+    registrations       the services and checks registered over HTTP (`record_file`)
     checks/state/HASH   the last state of a TTL check
 
 Only the agent's user can read the files, because definitions contain tokens and passwords.
@@ -9,6 +8,9 @@ Only the agent's user can read the files, because definitions contain tokens and
 HASH is the SHA-256 of the id, because an id may contain any character. A file is written under a
 temporary name, synced and renamed, so that it is always complete. One thread does all disk work, in
 the order of the calls. Callers wait only if they need the file to be durable.
+
+Earlier versions stored each registration as `services/HASH` or `checks/HASH`. These files are read
+too. The first change moves their content into `registrations`.
 """
 
 from __future__ import annotations
@@ -16,13 +18,16 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
 import msgspec
 
+from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
 from registry.private_files import make_private_directory, replace_private_file, sync_directory
@@ -34,6 +39,10 @@ T = TypeVar("T", bound=msgspec.Struct)
 R = TypeVar("R")
 
 _DISK_FULL = 28, 122  # ENOSPC, EDQUOT
+
+_REGISTRATIONS = "registrations"
+#: The kinds of records, and the directories in which earlier versions stored them.
+_SERVICES, _CHECKS = "services", "checks"
 
 
 class StoredService(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,32 +66,52 @@ class TtlState(msgspec.Struct, frozen=True, kw_only=True):
     expires: float
 
 
-#: Files to change, by id: the new content, or None to remove the file.
+#: Records to change, by id: the new content, or None to remove the record.
 FileChanges = Mapping[str, msgspec.Struct | None]
-_NONE: FileChanges = {}
+
+
+def encode_change(services: FileChanges, checks: FileChanges) -> EncodedRecords:
+    """Return one change for `Persistence.save`. A crash keeps all of it or nothing."""
+    return {
+        (kind, name): encode_record(kind, name, value)
+        for kind, changes in ((_SERVICES, services), (_CHECKS, checks))
+        for name, value in changes.items()
+    }
 
 
 def file_name(name: str) -> str:
     return hashlib.sha256(name.encode("utf-8", "surrogatepass")).hexdigest()
 
 
-def has_stored_service(data_dir: str, service_id: str) -> bool:
-    """Return whether a service with this id was registered over HTTP and is stored."""
-    return bool(data_dir) and (Path(data_dir) / "services" / file_name(service_id)).exists()
+def stored_services(data_dir: str) -> Callable[[str], bool]:
+    """Return a function that tells whether a service id is stored. It reads the disk on demand."""
+
+    @cache
+    def ids() -> set[str]:
+        file = RecordFile(Path(data_dir, _REGISTRATIONS))
+        with _storage_errors("read", file.path):
+            file.read()
+        return set(file.values(_SERVICES))
+
+    def is_stored(service_id: str) -> bool:
+        old_file = Path(data_dir, _SERVICES, file_name(service_id))
+        return bool(data_dir) and (service_id in ids() or old_file.exists())
+
+    return is_stored
 
 
 class Persistence:
-    """The stored files below one data directory. `aclose` writes pending states.
+    """The stored files below one data directory. Call `load` first; `aclose` writes pending states.
 
     Without a data directory nothing is stored; callers need not distinguish.
     """
 
     def __init__(self, data_dir: Path | None) -> None:
         self._is_stored = data_dir is not None
-        directory = data_dir or Path()
-        self._services = directory / "services"
-        self._checks = directory / "checks"
-        self._states = self._checks / "state"
+        self._directory = data_dir or Path()
+        self._file = RecordFile(self._directory / _REGISTRATIONS)
+        self._old_files: list[Path] = []
+        self._states = self._directory / _CHECKS / "state"
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="agent-files")
         # The latest unwritten state of each check; None: remove the file. However often a check
         # reports, at most one write runs and one entry waits.
@@ -90,26 +119,53 @@ class Persistence:
         self._pending = asyncio.Event()
 
     async def load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
-        """Return everything that can be read. Unreadable files are logged and kept."""
-        if not self._is_stored:
-            return [], [], []
-        return await self._in_thread(
-            lambda: (
-                _read_files(self._services, StoredService),
-                _read_files(self._checks, StoredCheck),
-                _read_files(self._states, TtlState),
-            )
+        """Return everything that can be decoded; the rest is logged and kept.
+
+        Raises `StorageError` if the file of registrations cannot be read at all.
+        """
+        return await self._in_thread(self._load) if self._is_stored else ([], [], [])
+
+    def _load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
+        with _storage_errors("read", self._file.path):
+            self._file.read()
+        old_services = _read_files(self._directory / _SERVICES, StoredService)
+        old_checks = _read_files(self._directory / _CHECKS, StoredCheck)
+        self._old_files = [*old_services, *old_checks]
+        services = {each.service.id: each for each in old_services.values()}
+        checks = {each.check.id: each for each in old_checks.values()}
+        self._file.update(encode_change(services, checks))
+        return (
+            list(self._decoded(_SERVICES, StoredService)),
+            list(self._decoded(_CHECKS, StoredCheck)),
+            list(_read_files(self._states, TtlState).values()),
         )
 
-    async def save(self, *, services: FileChanges = _NONE, checks: FileChanges = _NONE) -> None:
-        """Write and remove these files. They are durable on return. Raises `StorageError`."""
+    def _decoded(self, kind: str, record: type[T]) -> Iterator[T]:
+        for name, raw in self._file.values(kind).items():
+            try:
+                yield msgspec.json.decode(raw, type=record)
+            except ValueError as problem:
+                text = "cannot read a registration, it is skipped and kept: file=%s id=%s error=%s"
+                logger.error(text, self._file.path, name, problem)
 
-        def write() -> None:
-            _write_files(self._services, services)
-            _write_files(self._checks, checks)
+    async def save(self, *changes: EncodedRecords) -> None:
+        """Store changes with one sync. They are durable on return. Raises `StorageError`."""
+        if self._is_stored and changes:
+            await self._in_thread(lambda: self._append(changes))
 
-        if self._is_stored:
-            await self._in_thread(write)
+    def _append(self, changes: Sequence[EncodedRecords]) -> None:
+        with _storage_errors("write", self._file.path):
+            if self._old_files:  # first, because they win at the next start
+                self._move_old_files()
+            self._file.append(changes)
+
+    def _move_old_files(self) -> None:
+        self._file.rewrite()
+        for path in self._old_files:
+            path.unlink(missing_ok=True)
+        for directory in {path.parent for path in self._old_files}:
+            sync_directory(directory)
+        self._old_files = []
 
     def note_state(self, check_id: str, state: TtlState | None) -> None:
         """Write the state soon, or remove it if it is None, without waiting.
@@ -129,6 +185,8 @@ class Persistence:
 
     async def aclose(self) -> None:
         await self._flush()
+        if self._is_stored:
+            self._thread.submit(self._file.close)
         self._thread.shutdown(wait=False)
 
     async def _flush(self) -> None:
@@ -149,9 +207,7 @@ class Persistence:
 
 
 def _write_files(directory: Path, changes: FileChanges) -> None:
-    if not changes:
-        return
-    try:
+    with _storage_errors("write", directory):
         make_private_directory(directory)
         for name, value in changes.items():
             if value is None:
@@ -159,13 +215,19 @@ def _write_files(directory: Path, changes: FileChanges) -> None:
             else:
                 replace_private_file(directory / file_name(name), msgspec.json.encode(value))
         sync_directory(directory)
+
+
+@contextmanager
+def _storage_errors(action: str, path: Path) -> Iterator[None]:
+    try:
+        yield
     except OSError as problem:
-        text = f"cannot write {problem.filename or directory}: {problem.strerror or problem}"
+        text = f"cannot {action} {problem.filename or path}: {problem.strerror or problem}"
         raise (DiskFull if problem.errno in _DISK_FULL else StorageError)(text) from problem
 
 
-def _read_files(directory: Path, kind: type[T]) -> list[T]:
-    found: list[T] = []
+def _read_files(directory: Path, kind: type[T]) -> dict[Path, T]:
+    found: dict[Path, T] = {}
     if directory.is_dir():
         make_private_directory(directory)  # earlier versions made it readable for all users
     decoder = msgspec.json.Decoder(kind)
@@ -173,7 +235,7 @@ def _read_files(directory: Path, kind: type[T]) -> list[T]:
         if path.suffix == ".tmp":
             path.unlink(missing_ok=True)  # an interrupted write, which was never acknowledged
         elif path.is_file() and (value := _read_file(path, decoder)) is not None:
-            found.append(value)
+            found[path] = value
     return found
 
 

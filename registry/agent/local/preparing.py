@@ -57,6 +57,8 @@ def _proxy(proxy: dict[str, Any] | None) -> dict[str, Any] | None:
 def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress]:
     """Return the given addresses, and the service's own address under unused names of its
     family."""
+    if not definition.address:
+        return definition.tagged_addresses
     try:
         family = ipaddress.ip_address(definition.address).version
     except ValueError:

@@ -15,15 +15,22 @@ from msgspec.structs import replace
 from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.scheduler import CheckScheduler, run_check
 from registry.agent.checks.ttl import TtlRunner
-from registry.agent.clock import Clock, LoopClock, Wakeup, pause
+from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.http_clients import HttpClients, client_tls
+from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.maintenance import (
     MAINTENANCE,
     is_maintenance_id,
     maintenance_check,
     maintenance_id,
 )
-from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, TtlState
+from registry.agent.local.persistence import (
+    Persistence,
+    StoredCheck,
+    StoredService,
+    TtlState,
+    encode_change,
+)
 from registry.agent.local.preparing import (
     FindCheckType,
     complete_check,
@@ -31,11 +38,12 @@ from registry.agent.local.preparing import (
     prepare_check,
     service_checks,
 )
+from registry.agent.local.reaper import reap
 from registry.agent.local.records import FROM_API, FROM_FILE, LocalCheck, LocalService
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, NotFound, RegistryError, Rejected
+from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.state.topics import TopicHub, Waiter
 from registry.values.catalog import CRITICAL
@@ -52,6 +60,13 @@ _WORDS_BYTES_MAX = 1024
 
 _Records = Mapping[str, LocalService | LocalCheck]
 
+#: Raises if the caller may not make a change. It sees the records that the change will replace.
+_Authorize = Callable[[], None]
+
+
+def _allow() -> None:
+    """The agent's own changes need no rights."""
+
 
 class LocalState:
     """The services and checks of this node. Implements `LocalView` for checks.
@@ -64,9 +79,8 @@ class LocalState:
     Use: `await start(services, checks)` once, then `await run()` in a task, which runs the checks.
     Services and checks can be registered at any time after `start`.
 
-    Registrations run one at a time, because each one waits for the disk between reading and
-    changing the records. One that is rejected or cannot be stored has no effect. The methods that
-    change the records do not await, so other tasks never see a partial change.
+    Registrations pass a `ChangeQueue`. One that is rejected or cannot be stored has no effect. The
+    methods that change the records do not await, so other tasks never see a partial change.
     """
 
     def __init__(
@@ -94,8 +108,8 @@ class LocalState:
         self.removed_checks: dict[str, str] = {}  # with the id of their service
         #: The tokens for these removals, by ("service", id) or ("check", id).
         self.removal_tokens: dict[tuple[str, str], str] = {}
-        #: Held from a decision about rights to its change, so that no id changes its owner between.
-        self.deciding = asyncio.Lock()
+        #: Rises with each change that the catalog needs.
+        self.version = 0
         #: Returns the agent with the token of a check. None while access control is off.
         self.acting_as: Callable[[str], AgentFacade] | None = None
         self.sync_wanted = Wakeup(self.clock)
@@ -108,7 +122,7 @@ class LocalState:
         self._backend = backend
         self._persistence = Persistence(data_dir)
         self._scheduler = CheckScheduler()
-        self._changing = asyncio.Lock()
+        self._changes = ChangeQueue(self._persistence, self.checks, self._install)
         #: Reports from before a restart, until their checks are restored.
         self._stored_states: dict[str, TtlState] = {}
 
@@ -163,7 +177,7 @@ class LocalState:
                 self._restore_check(stored)
         if overridden:
             logger.info("files define checks that were registered over HTTP: checks=%s", overridden)
-            await self._persistence.save(checks=dict.fromkeys(overridden))
+            await self._persistence.save(encode_change({}, dict.fromkeys(overridden)))
         for state in states:
             if state.check_id not in self.checks:
                 self._persistence.note_state(state.check_id, None)
@@ -191,7 +205,7 @@ class LocalState:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._scheduler.run())
-                group.create_task(self._reap())
+                group.create_task(reap(self))
                 group.create_task(self._persistence.run())
         finally:
             await self.http_clients.aclose()
@@ -209,7 +223,12 @@ class LocalState:
     # Registering
 
     async def add_service(
-        self, definition: ServiceDefinition, *, client: str = "", replace_checks: bool = False
+        self,
+        definition: ServiceDefinition,
+        *,
+        client: str = "",
+        replace_checks: bool = False,
+        authorize: _Authorize = _allow,
     ) -> None:
         """Register a service with its checks, or update the one with the same id.
 
@@ -218,46 +237,46 @@ class LocalState:
         machine. Raises `Rejected` or `DefinitionRefused` if a definition is invalid, and
         `StorageError` if it cannot be stored; then nothing has changed.
         """
-        service = complete_service(definition)
-        async with self._changing:
-            checks = [self._prepare(check) for check in service_checks(definition)]
-            stored = {check.check_id: StoredCheck(check=check.definition) for check in checks}
+        service, given = complete_service(definition), service_checks(definition)
+        ids = {check.id for check in given}
+
+        def plan() -> LocalChange:
+            authorize()
             old = self._checks_by_service.get(service.id, {}) if replace_checks else {}
-            stale = [each for each in old if each not in stored and not is_maintenance_id(each)]
-            await self._persistence.save(
-                services={service.id: StoredService(service=service, client=client)},
-                checks=stored | dict.fromkeys(stale),
-            )
-            self._put_service(service, FROM_API, client)
-            for check_id in stale:
-                self._drop_check(check_id)
-            for check in checks:
-                self._put_check(check)
+            stale = [each for each in old if each not in ids and not is_maintenance_id(each)]
+            stored = StoredService(service=service, client=client)
+            checks = list(map(self._prepare, given))
+            return LocalChange(service=stored, checks=checks, removed_checks=stale)
 
-    async def remove_service(self, service_id: str, token: str = "") -> bool:
+        await self._changes.submit(plan, service.id, *ids)
+
+    async def remove_service(
+        self, service_id: str, token: str = "", authorize: _Authorize = _allow
+    ) -> bool:
         """Remove a service and its checks. Returns False if there is none. Raises `Rejected`."""
-        if not service_id:
-            raise Rejected("ServiceID missing")
-        async with self._changing:
-            if service_id not in self.services:
-                logger.warning(
-                    "Failed to deregister service, it is not there: service=%s", service_id
-                )
-                return False
-            checks = {check.check_id: None for check in self.checks_of(service_id)}
-            await self._persistence.save(services={service_id: None}, checks=checks)
-            self._drop_service(service_id, token)
-        return True
 
-    async def add_check(self, definition: CheckDefinition) -> None:
-        """Register a check of the node or of an existing service. Raises the errors of
-        `add_service`."""
-        async with self._changing:
+        def plan() -> LocalChange | None:
+            authorize()
+            if not service_id:
+                raise Rejected("ServiceID missing")
+            if service_id in self.services:
+                checks = [check.check_id for check in self.checks_of(service_id)]
+                return LocalChange(removed_service=service_id, removed_checks=checks, token=token)
+            logger.warning("Failed to deregister service, it is not there: service=%s", service_id)
+            return None
+
+        return await self._changes.submit(plan, service_id)
+
+    async def add_check(self, definition: CheckDefinition, authorize: _Authorize = _allow) -> None:
+        """Register a check of the node or of an existing service. Raises like `add_service`."""
+
+        def plan() -> LocalChange:
+            authorize()
             check = self._prepare(definition)
             self.validate_owner(check.service_id)
-            stored = StoredCheck(check=check.definition)
-            await self._persistence.save(checks={check.check_id: stored})
-            self._put_check(check)
+            return LocalChange(checks=[check])
+
+        await self._changes.submit(plan, definition.service_id, definition.id or definition.name)
 
     def _prepare(self, definition: CheckDefinition) -> LocalCheck:
         complete = complete_check(definition, self.config)
@@ -268,19 +287,29 @@ class LocalState:
         if service_id and service_id not in self.services:
             raise Rejected(f"ServiceID {quote(service_id)} does not exist")
 
-    async def remove_check(self, check_id: str, token: str = "") -> bool:
+    async def remove_check(
+        self, check_id: str, token: str = "", authorize: _Authorize = _allow
+    ) -> bool:
         """Remove a check. Returns False if there is none. Raises `Rejected`."""
-        if not check_id:
-            raise Rejected("CheckID missing")
-        async with self._changing:
-            if check_id not in self.checks:
-                return False
-            await self._persistence.save(checks={check_id: None})
-            self._drop_check(check_id, token)
-        return True
+
+        def plan() -> LocalChange | None:
+            authorize()
+            if not check_id:
+                raise Rejected("CheckID missing")
+            return self._check_removal(check_id, token)
+
+        return await self._changes.submit(plan, "", check_id)
+
+    def _check_removal(self, check_id: str, token: str) -> LocalChange | None:
+        exists = check_id in self.checks
+        return LocalChange(removed_checks=[check_id], token=token) if exists else None
 
     async def enter_maintenance(
-        self, service_id: str = "", reason: str = "", token: str = ""
+        self,
+        service_id: str = "",
+        reason: str = "",
+        token: str = "",
+        authorize: _Authorize = _allow,
     ) -> None:
         """Take a service, or the node if `service_id` is "", out of service by a check that is
         always critical.
@@ -288,19 +317,27 @@ class LocalState:
         Repeated calls have no effect: the first reason stays. Raises `NotFound`.
         """
         definition = replace(maintenance_check(service_id, reason), token=token)
-        async with self._changing:
-            self._validate_maintenance(service_id)
-            if definition.id in self.checks:
-                return
-            stored = StoredCheck(check=definition, type=MAINTENANCE)
-            await self._persistence.save(checks={definition.id: stored})
-            self._put_check(LocalCheck(definition, MAINTENANCE, FROM_API))
-        _log_maintenance("entered", service_id)
 
-    async def leave_maintenance(self, service_id: str = "", token: str = "") -> None:
+        def plan() -> LocalChange | None:
+            authorize()
+            self._validate_maintenance(service_id)
+            check = LocalCheck(definition, MAINTENANCE, FROM_API)
+            return None if definition.id in self.checks else LocalChange(checks=[check])
+
+        if await self._changes.submit(plan, service_id, definition.id):
+            _log_maintenance("entered", service_id)
+
+    async def leave_maintenance(
+        self, service_id: str = "", token: str = "", authorize: _Authorize = _allow
+    ) -> None:
         """End the maintenance mode of a service or of the node. Raises `NotFound`."""
-        self._validate_maintenance(service_id)
-        if await self.remove_check(maintenance_id(service_id), token):
+
+        def plan() -> LocalChange | None:
+            authorize()
+            self._validate_maintenance(service_id)
+            return self._check_removal(maintenance_id(service_id), token)
+
+        if await self._changes.submit(plan, service_id, maintenance_id(service_id)):
             _log_maintenance("left", service_id)
 
     def _validate_maintenance(self, service_id: str) -> None:
@@ -324,7 +361,7 @@ class LocalState:
         completed = (complete_check(check, self.config) for check in given)
         all_checks = {check.id: check for check in completed}
         all_services = {service.id: service for service in map(complete_service, services)}
-        async with self._changing:
+        async with self._changes.lock:
             new_services, gone_services = _differences(self.services, all_services)
             new_checks, gone_checks = _differences(self.checks, all_checks)
             prepared = [self._prepare_filed(all_checks[each], all_services) for each in new_checks]
@@ -332,7 +369,7 @@ class LocalState:
             obsolete_services = _stored_files(self.services, new_services)
             obsolete_checks = _stored_files(self.checks, new_checks + orphans)
             if obsolete_services or obsolete_checks:
-                await self._persistence.save(services=obsolete_services, checks=obsolete_checks)
+                await self._persistence.save(encode_change(obsolete_services, obsolete_checks))
             for service_id in new_services:
                 self._put_service(all_services[service_id], FROM_FILE)
             for check in prepared:
@@ -350,39 +387,18 @@ class LocalState:
         except (Rejected, DefinitionRefused) as problem:
             raise ConfigError(str(problem), field=f"check {check.id}") from problem
 
-    # Services that stay critical
-
-    async def _reap(self) -> None:
-        """Remove services whose check has been critical for longer than the check allows."""
-        while True:
-            await pause(self.clock, self.config.check_reap_interval_ns / SECOND)
-            now = self.clock.monotonic()
-            for check in [each for each in self.checks.values() if self._is_overdue(each, now)]:
-                try:
-                    removed = await self.remove_service(check.service_id)
-                except RegistryError as problem:
-                    logger.error(
-                        "failed to deregister a critical service: service=%s error=%s",
-                        check.service_id,
-                        problem,
-                    )
-                    continue
-                if removed:
-                    logger.info(
-                        "Check for service has been critical for too long; deregistered service: "
-                        "service=%s check=%s",
-                        check.service_id,
-                        check.check_id,
-                    )
-
-    def _is_overdue(self, check: LocalCheck, now: float) -> bool:
-        after_ns = check.definition.deregister_critical_service_after_ns
-        if not after_ns or not check.service_id or check.critical_since is None:
-            return False
-        after_s = max(after_ns, self.config.check_deregister_interval_min_ns) / SECOND
-        return now - check.critical_since >= after_s
-
     # Changing the records
+
+    def _install(self, change: LocalChange) -> None:
+        if change.removed_service:
+            self._drop_service(change.removed_service, change.token)  # with its checks
+            return
+        if change.service is not None:
+            self._put_service(change.service.service, FROM_API, change.service.client)
+        for check_id in change.removed_checks:
+            self._drop_check(check_id, change.token)
+        for check in change.checks:
+            self._put_check(check)
 
     def _put_service(self, definition: ServiceDefinition, source: str, client: str = "") -> None:
         service = LocalService(definition, definition, source, client)
@@ -490,6 +506,7 @@ class LocalState:
     def _changed(self, kind: str, service_id: str) -> None:
         """Wake the waiters of this topic, and anti-entropy."""
         self._topics.publish(frozenset({(kind, service_id)}))
+        self.version += 1
         self.sync_wanted.set()
 
     # States of checks
@@ -532,6 +549,7 @@ class LocalState:
         """Make the next sync write this check."""
         check.stop_output_timer()
         self.unsynced_checks[check.check_id] = check
+        self.version += 1
         self.sync_wanted.set()
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from registry.agent.local.persistence import has_stored_service
+from registry.agent.local.persistence import stored_services
 from registry.agent.local.preparing import (
     complete_check,
     complete_service,
@@ -118,12 +118,13 @@ def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[Confi
     """Yield errors in checks and watches that need the plugins or other definitions to detect."""
     config = loaded.config
     services = {complete_service(service).id for service in loaded.services}
+    is_stored = stored_services(config.data_dir)
     of_services = (check for service in loaded.services for check in service_checks(service))
     for given in (*loaded.checks, *of_services):
         check = complete_check(given, config)
         owner = check.service_id
         try:
-            if owner and owner not in services and not has_stored_service(config.data_dir, owner):
+            if owner and owner not in services and not is_stored(owner):
                 raise Rejected(f'ServiceID "{owner}" does not exist')
             prepare_check(check, FROM_FILE, config, plugins.check_type)
         except (Rejected, ConfigError) as problem:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from registry.config.definition_reader import read_check
@@ -13,7 +15,6 @@ from registry.http.endpoints.agent_services import (
     READ_EACH,
     WRITE_EACH,
     agent_check_view,
-    changing,
     local_rights,
     read_definition,
     sync_token,
@@ -68,9 +69,10 @@ async def checks(request: ApiRequest) -> dict[str, CheckView]:
 async def register(request: ApiRequest) -> None:
     """Register a check with this agent."""
     definition = await read_definition(request, read_check, validate_check)
-    async with changing(request) as rights:
-        rights.validate_new_check(definition)
-        await request.agent.local.add_check(replace(definition, token=sync_token(request)))
+    local, rights = request.agent.local, await local_rights(request)
+    authorize = partial(rights.validate_new_check, definition)
+    await local.add_check(replace(definition, token=sync_token(request)), authorize)
+    await local.flush()
 
 
 @routes.put(
@@ -78,9 +80,10 @@ async def register(request: ApiRequest) -> None:
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if it does not exist."""
-    async with changing(request) as rights:
-        rights.validate_check_change(request.argument)
-        await request.agent.local.remove_check(request.argument, sync_token(request))
+    local, rights = request.agent.local, await local_rights(request)
+    authorize = partial(rights.validate_check_change, request.argument)
+    await local.remove_check(request.argument, sync_token(request), authorize)
+    await local.flush()
 
 
 @routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)

@@ -6,7 +6,7 @@ from registry.http.api import ApiRequest, Routes
 from registry.http.endpoints.agent_services import (
     UNKNOWN_SERVICE,
     WRITE_EACH,
-    changing,
+    local_rights,
     sync_token,
 )
 from registry.http.operations import (
@@ -48,10 +48,14 @@ async def service_maintenance(request: ApiRequest) -> None:
 
 async def _switch(request: ApiRequest, service_id: str) -> None:
     local, enable, token = request.agent.local, ENABLE.of(request), sync_token(request)
-    async with changing(request) as rights:
+    rights = await local_rights(request)
+
+    def authorize() -> None:
         if service_id:
             rights.validate_service(service_id, "write")
-        if enable:
-            await local.enter_maintenance(service_id, _REASON.of(request), token)
-        else:
-            await local.leave_maintenance(service_id, token)
+
+    if enable:
+        await local.enter_maintenance(service_id, _REASON.of(request), token, authorize)
+    else:
+        await local.leave_maintenance(service_id, token, authorize)
+    await local.flush()

@@ -9,8 +9,9 @@ import asyncio
 import hashlib
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
@@ -172,15 +173,6 @@ def content_hash(view: AgentServiceView) -> str:
 
 async def local_rights(request: ApiRequest) -> LocalRights:
     return LocalRights(request.agent.local, await request.agent.rights())
-
-
-@asynccontextmanager
-async def changing(request: ApiRequest) -> AsyncIterator[LocalRights]:
-    """Yield the rights for one change of the local records, then write it to the catalog."""
-    local, rights = request.agent.local, await local_rights(request)
-    async with local.deciding:
-        yield rights
-    await local.flush()
 
 
 def sync_token(request: ApiRequest) -> str:
@@ -363,15 +355,15 @@ async def register(request: ApiRequest) -> None:
     """Register a service with this agent."""
     definition = await _read_definition(request)
     replace = _REPLACE.is_in(request) and _REPLACE.of(request) in ("", "true")
-    local = request.agent.local
-    async with changing(request) as rights:
-        rights.validate_new_service(definition)
-        await local.add_service(definition, client=_remote_client(request), replace_checks=replace)
+    local, client = request.agent.local, _remote_client(request.client[0])
+    authorize = partial((await local_rights(request)).validate_new_service, definition)
+    await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)
+    await local.flush()
 
 
-def _remote_client(request: ApiRequest) -> str:
+@lru_cache(maxsize=64)
+def _remote_client(address: str) -> str:
     """Return the client's address, or "" if the client is on this machine."""
-    address, _ = request.client
     try:
         return "" if ip_address(address).is_loopback else address
     except ValueError:
@@ -411,6 +403,7 @@ async def read_definition(
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if it does not exist."""
-    async with changing(request) as rights:
-        rights.validate_service(request.argument, "write")
-        await request.agent.local.remove_service(request.argument, sync_token(request))
+    local, rights = request.agent.local, await local_rights(request)
+    authorize = partial(rights.validate_service, request.argument, "write")
+    await local.remove_service(request.argument, sync_token(request), authorize)
+    await local.flush()

@@ -38,8 +38,7 @@ def test_only_the_owner_can_read_the_files_of_an_agent(
     )
     files = [path.relative_to(tmp_path) for path in tmp_path.rglob("*") if path.is_file()]
     secret = {path.parts[0] for path in files if SECRET.encode() in (tmp_path / path).read_bytes()}
-    assert secret >= {"checks", "services", "store"}
+    assert secret >= {"checks", "registrations", "store"}
     readable = {path.parts[0] for path in files if others_reach(tmp_path / path, tmp_path)}
     assert not readable
-    registered = [path for path in (tmp_path / "services").iterdir() if path.is_file()]
-    assert [path.stat().st_mode & 0o777 for path in registered] == [0o600]
+    assert (tmp_path / "registrations").stat().st_mode & 0o777 == 0o600

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -505,3 +506,22 @@ async def test_the_deferred_output_of_a_removed_check_is_not_written(
     await clock.advance(600)
     await local.flush()
     assert await catalog.checks() == {}
+
+
+async def test_a_flush_does_not_wait_for_later_changes(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog
+) -> None:
+    await sync.sync_full()
+    await local.add_service(service("web"))
+    plain = catalog.write
+
+    async def write(command: Command) -> Any:
+        await asyncio.sleep(0)  # the other callers arrive
+        await local.add_service(service("later"))
+        return await plain(command)
+
+    catalog.write = write  # type: ignore[method-assign]
+    await asyncio.gather(local.flush(), local.flush())
+    assert list(await catalog.services()) == ["web"]
+    await local.flush()
+    assert sorted(await catalog.services()) == ["later", "web"]

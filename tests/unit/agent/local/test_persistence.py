@@ -8,7 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.local.persistence import Persistence, StoredService, _write_files, file_name
+from registry.agent.local.persistence import (
+    StoredCheck,
+    StoredService,
+    _write_files,
+    file_name,
+    stored_services,
+)
+from registry.agent.local.record_file import RecordFile
 from registry.agent.local.state import LocalState
 from registry.config.definitions import CheckDefinition
 from registry.errors import StorageError
@@ -22,10 +29,11 @@ def clock() -> ManualClock:
 
 
 def files(data_dir: Path) -> dict[str, int]:
-    return {
-        name: sum(each.is_file() for each in (data_dir / name).glob("*"))
-        for name in ("services", "checks", "checks/state")
-    }
+    """Return the number of stored records of each kind."""
+    file = RecordFile(data_dir / "registrations")
+    file.read()
+    counts = {kind: len(file.values(kind)) for kind in ("services", "checks")}
+    return counts | {"checks/state": len(list(data_dir.glob("checks/state/*")))}
 
 
 async def restarted(clock: ManualClock, data_dir: Path, **options: object) -> LocalState:
@@ -142,12 +150,13 @@ async def test_corrupt_files_are_logged_skipped_and_kept(
 ) -> None:
     first = await restarted(clock, tmp_path)
     await first.add_service(service("good"))
-    await first.add_service(service("bad"))
+    (tmp_path / "services").mkdir()
     path = tmp_path / "services" / file_name("bad")
     path.write_bytes(content)
     with caplog.at_level(logging.ERROR, "registry.agent"):
         second = await restarted(clock, tmp_path)
     assert list(second.services) == ["good"]
+    await second.remove_service("good")
     assert path.read_bytes() == content
     assert str(path) in caplog.text
 
@@ -177,8 +186,8 @@ async def test_an_interrupted_write_is_cleaned_up(tmp_path: Path, clock: ManualC
 
 async def test_a_directory_that_cannot_be_written(tmp_path: Path, clock: ManualClock) -> None:
     local = await restarted(clock, tmp_path)
-    (tmp_path / "services").write_text("in the way")
-    with pytest.raises(StorageError, match=r"cannot write .*services"):
+    (tmp_path / "registrations").mkdir()
+    with pytest.raises(StorageError, match=r"cannot write .*registrations"):
         await local.add_service(service("web"))
     assert not local.services
 
@@ -211,15 +220,35 @@ async def test_a_cancelled_registration_is_completed(tmp_path: Path, clock: Manu
             for _ in range(cancelled_after):
                 await asyncio.sleep(0)
             task.cancel()
-        assert (name in local.services) == (tmp_path / "services" / file_name(name)).exists()
+        assert (name in local.services) == stored_services(str(tmp_path))(name)
     assert local.services  # at least one had started
 
 
-async def test_files_are_replaced_atomically(tmp_path: Path) -> None:
-    persistence = Persistence(tmp_path)
-    for port in (1, 2):
-        stored = StoredService(service=service("web", id="web", port=port))
-        await persistence.save(services={"web": stored})
-    assert [each.service.port for each in (await persistence.load())[0]] == [2]
-    assert files(tmp_path)["services"] == 1
-    await persistence.aclose()
+async def test_the_files_of_earlier_versions_are_moved(tmp_path: Path, clock: ManualClock) -> None:
+    services = {name: StoredService(service=service(name, id=name)) for name in ("web", "db")}
+    _write_files(tmp_path / "services", services)
+    _write_files(tmp_path / "checks", {"a": StoredCheck(check=ttl("a", service_id="web"))})
+    assert stored_services(str(tmp_path))("db")
+    first = await restarted(clock, tmp_path)
+    assert await first.remove_service("db")
+    second = await restarted(clock, tmp_path)
+    assert (list(second.services), list(second.checks)) == (["web"], ["a"])
+    assert not (tmp_path / "checks" / file_name("a")).exists()
+
+
+@pytest.mark.parametrize("line", [b"\0\0\xff\n", b'[["services","bad",{"service":7}]]\n'])
+async def test_damaged_lines_are_logged_skipped_and_kept(
+    tmp_path: Path, clock: ManualClock, caplog: pytest.LogCaptureFixture, line: bytes
+) -> None:
+    path = tmp_path / "registrations"
+    path.write_bytes(line)
+    await (await restarted(clock, tmp_path)).add_service(service("good"))
+    assert list((await restarted(clock, tmp_path)).services) == ["good"]
+    assert path.read_bytes().startswith(line)
+    assert str(path) in caplog.text
+
+
+async def test_an_unreadable_file_prevents_the_start(tmp_path: Path, clock: ManualClock) -> None:
+    (tmp_path / "registrations").mkdir()
+    with pytest.raises(StorageError, match=r"cannot read .*registrations"):
+        await restarted(clock, tmp_path)

@@ -1,0 +1,142 @@
+"""Groups changes of the local services and checks, so that they share one sync of the disk.
+
+A change has three steps. It is *planned*, which validates it against the current records. Then it
+is stored, and then installed. Changes that arrive while the disk works form the next group.
+
+All changes of a group are planned before the first one is installed. That equals running them one
+by one, because a group ends before a change that shares a service or check with an earlier one. So
+no id gets a new owner between a decision about rights and its change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
+from registry.agent.local.record_file import EncodedRecords
+from registry.agent.local.records import LocalCheck
+
+#: Changes in one group. They are planned in one turn of the event loop, and installed in another.
+GROUP_MAX = 32
+
+
+@dataclass(slots=True, kw_only=True)
+class LocalChange:
+    """The records that one valid request adds, replaces and removes."""
+
+    service: StoredService | None = None
+    checks: Sequence[LocalCheck] = ()
+    removed_service: str = ""
+    removed_checks: Sequence[str] = ()
+    token: str = ""  # for the removals from the catalog
+
+    def encoded(self) -> EncodedRecords:
+        services: dict[str, StoredService | None] = {}
+        if self.service is not None:
+            services[self.service.service.id] = self.service
+        if self.removed_service:
+            services[self.removed_service] = None
+        checks: dict[str, StoredCheck | None] = dict.fromkeys(self.removed_checks)
+        for check in self.checks:
+            kind = check.type_name if check.runner is None else ""
+            checks[check.check_id] = StoredCheck(check=check.definition, type=kind)
+        return encode_change(services, checks)
+
+
+@dataclass(slots=True)
+class _Request:
+    plan: Callable[[], LocalChange | None]
+    service_id: str
+    check_ids: Sequence[str]
+    is_waiting: bool = True
+    is_installed: bool = False
+    error: Exception | None = None
+
+
+class ChangeQueue:
+    """Runs changes in the order of their arrival. Each waiting caller has one entry in the queue.
+
+    It needs no task: the caller that gets the lock runs the whole group.
+    """
+
+    def __init__(
+        self,
+        persistence: Persistence,
+        checks: Mapping[str, LocalCheck],
+        install: Callable[[LocalChange], None],
+    ) -> None:
+        #: Held while a group runs. Hold it to change the records in another way.
+        self.lock = asyncio.Lock()
+        self._persistence, self._checks, self._install = persistence, checks, install
+        self._requests: deque[_Request] = deque()
+
+    async def submit(
+        self, plan: Callable[[], LocalChange | None], service_id: str, *check_ids: str
+    ) -> bool:
+        """Store and install the change that `plan` returns. Returns False if it returns None.
+
+        `plan` may only depend on this service ("" for none) with its checks, and on these checks
+        with their services. Raises its errors and `StorageError`; then nothing has changed. If the
+        caller is cancelled, the change is either both stored and installed, or neither.
+        """
+        request = _Request(plan, service_id, check_ids)
+        self._requests.append(request)
+        try:
+            async with self.lock:
+                while request.is_waiting:
+                    await self._run(self._take_group())
+        finally:
+            request.is_waiting = False
+        if request.error is not None:
+            raise request.error
+        return request.is_installed
+
+    def _take_group(self) -> list[_Request]:
+        group: list[_Request] = []
+        taken: set[tuple[str, str]] = set()
+        while self._requests and len(group) < GROUP_MAX:
+            if (request := self._requests[0]).is_waiting:
+                records = self._records_of(request)
+                if not taken.isdisjoint(records):
+                    break
+                taken.update(records)
+                request.is_waiting = False
+                group.append(request)
+            self._requests.popleft()
+        return group
+
+    def _records_of(self, request: _Request) -> list[tuple[str, str]]:
+        """Return the records that a request depends on. A service stands for its checks, too."""
+        records = [("service", request.service_id)] if request.service_id else []
+        for check_id in request.check_ids:
+            records.append(("check", check_id))
+            if (check := self._checks.get(check_id)) and check.service_id:
+                records.append(("service", check.service_id))
+        return records
+
+    async def _run(self, group: list[_Request]) -> None:
+        """Plan, store and install a group. Each error is raised by the caller that it concerns."""
+        planned: list[tuple[_Request, LocalChange]] = []
+        encoded = []
+        for request in group:
+            try:
+                if (change := request.plan()) is not None:
+                    encoded.append(change.encoded())
+                    planned.append((request, change))
+            except Exception as error:
+                request.error = error
+        try:
+            await self._persistence.save(*encoded)
+        except Exception as error:
+            for request, _ in planned:
+                request.error = error
+            return
+        for request, change in planned:
+            try:
+                self._install(change)
+                request.is_installed = True
+            except Exception as error:
+                request.error = error
