@@ -88,6 +88,10 @@ _RANGE_DELETIONS_MAX = 64
 # µs), and an unused pair 0.4 µs.
 _RUN_PAIRS_MAX, _RUN_BYTES_MAX = 128, MIB
 
+# After this number of pairs, a scan without a limit changes to a faster iterator. The change costs
+# two more seeks.
+_SHORT_SCAN_PAIRS = 32
+
 # Maximum size of a staged table. RocksDB counts each table as one to merge soon, and slows down
 # writes at twenty.
 _STAGED_BYTES_MAX = 256 * MIB
@@ -451,11 +455,9 @@ class RocksStore:
                 bounds.set_iterate_upper_bound(stop)
             cursor: RdictIter = self._open().iter(bounds)
             _seek(cursor, start, stop, reverse)
-            # A plain loop over the cursor takes 0.4 µs a pair. rocksdict's `items` takes 0.3 µs,
-            # but ends without an error at a damaged block.
             valid, key, value = cursor.valid, cursor.key, cursor.value
             step = cursor.prev if reverse else cursor.next
-            left = -1 if limit is None else limit
+            left = limit or 0  # without a limit, it counts the pairs below zero
             while valid():
                 found = key()
                 if reverse and found < start:
@@ -464,7 +466,15 @@ class RocksStore:
                 left -= 1
                 if not left:
                     return
-                step()
+                if left == -_SHORT_SCAN_PAIRS and not reverse:
+                    # `items` is twice as fast, but ends without an error at a damaged block. So the
+                    # cursor continues after its last pair, and finds either the end or the damage.
+                    last = (found, b"")
+                    for last in self._open().items(from_key=found + b"\x00", read_opt=bounds):
+                        yield last
+                    cursor.seek(last[0] + b"\x00")
+                else:
+                    step()
             cursor.status()
         except Exception as error:
             raise self._translated(error) from error
