@@ -1,37 +1,78 @@
-"""Long JSON arrays, which are made in parts and in the background.
+"""Encodes the rows of a read as a JSON array without blocking the event loop.
 
-Each part is a JSON array of its own. `registry.http.formatting` joins them when it formats and
-compresses the response.
+A row that the server keeps (`registry.server.reading.kept_lists`) is encoded only once.
+
+`Pages` are encoded in parts and in the background. Each part is a JSON array of its own.
+`registry.http.formatting` joins them when it formats and compresses the response.
 """
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections import deque
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from typing import Any, Final, TypeVar
 
 from registry.background import in_background
-from registry.http.api import JSON_TYPE, ApiResponse, index_headers
-from registry.state.base import ReadResult
+from registry.http.api import ApiResponse, encode_json
+from registry.server.reading.kept_lists import KeptRow, SharedRows
 from registry.state.pages import Pages
+
+T = TypeVar("T")
 
 #: Approximate size of a part. Escaping and compressing it takes less than a millisecond.
 PIECE_BYTES: Final = 32 * 1024
 
+#: How long a list is encoded before other tasks get their turn.
+TURN_S: Final = 0.003
 
-async def list_response(meta: ReadResult, show: Callable[[Any], bytes | None]) -> ApiResponse:
-    """Return the rows of a read, few or many, as a JSON array.
+#: How many rows are encoded between two looks at the clock.
+_ROWS_PER_LOOK: Final = 64
 
-    `show` returns the JSON of a row, or None to omit it.
+
+async def set_list(
+    response: ApiResponse,
+    rows: list[Any] | Pages,
+    show: Callable[[Any], T],
+    fits: Callable[[T], bool] | None = None,
+) -> None:
+    """Make the rows, few or many, the JSON body of a response.
+
+    `show` returns the view of a row, and must depend only on the row. `fits` selects views.
     """
-    response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
-    if isinstance(meta.value, Pages):
+
+    def views(some: Iterable[Any]) -> Iterator[T]:
+        return map(show, some) if fits is None else filter(fits, map(show, some))
+
+    if isinstance(rows, Pages):
+        response.body = b""
         response.pieces = await in_background(
-            lambda pace: deque(_arrays(filter(None, map(show, pace.through(meta.value.rows())))))
+            lambda pace: deque(_arrays(map(encode_json, views(pace.through(rows.rows())))))
         )
+    elif isinstance(rows, SharedRows) and fits is None:
+        response.body = b"[%b]" % b",".join(await _kept_json(rows.kept, show))
     else:
-        response.body = b"[%b]" % b",".join(filter(None, map(show, meta.value)))
-    return response
+        parts = [encode_json(list(views(some)))[1:-1] async for some in _in_turns(rows)]
+        response.body = b"[%b]" % b",".join(filter(None, parts))
+
+
+async def _kept_json(kept: list[KeptRow], show: Callable[[Any], object]) -> list[bytes]:
+    async for some in _in_turns([each for each in kept if each.shown_by is not show]):
+        for each in some:
+            each.json, each.shown_by = encode_json(show(each.row)), show
+    # During a pause, another request may have encoded a row with another function.
+    return [each.json if each.shown_by is show else encode_json(show(each.row)) for each in kept]
+
+
+async def _in_turns(rows: list[T]) -> AsyncIterator[list[T]]:
+    """Yield a few rows at a time, and pause whenever the caller has worked for `TURN_S`."""
+    began_s = time.perf_counter()
+    for at in range(0, len(rows), _ROWS_PER_LOOK):
+        if at and time.perf_counter() - began_s > TURN_S:
+            await asyncio.sleep(0)
+            began_s = time.perf_counter()
+        yield rows[at : at + _ROWS_PER_LOOK]
 
 
 def _arrays(items: Iterator[bytes]) -> Iterator[bytes]:

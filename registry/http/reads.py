@@ -18,11 +18,10 @@ from registry.http.api import (
 )
 from registry.http.errors import to_error
 from registry.http.filter import compile_filter
-from registry.http.long_answers import list_response
+from registry.http.long_answers import set_list
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
 from registry.server.reading.filters import Predicate, prepare_parser
 from registry.state.base import Query, ReadResult, Refused
-from registry.state.pages import Pages
 
 T = TypeVar("T")
 
@@ -84,15 +83,9 @@ async def answer(
     meta, fits = await ask_filtered(request, query, kind, takes_pages=True)
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))
-    if not isinstance(meta.value, Pages):
-        return read_response(request, query, meta, apply_filter(fits, map(show, meta.value)))
-
-    def show_json(row: Any) -> bytes | None:
-        shown = apply_filter(fits, (show(row),))
-        return encode_json(shown[0]) if shown else None
-
     response = read_response(request, query, meta, list[T]())
-    response.body, response.pieces = b"", (await list_response(meta, show_json)).pieces
+    matches = None if fits is None else lambda view: fits(msgspec.to_builtins(view))
+    await set_list(response, meta.value, show, matches)
     return response
 
 

@@ -280,7 +280,8 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     max_stale_ms: int | None = None
     min_index: int = 0  # block until the index is greater than this; 0 = do not block
     wait_ms: int = 0  # default, maximum and jitter are already applied
-    #: Whether the caller accepts a long list as `registry.state.pages.Pages`.
+    #: Whether the caller accepts a long list as `registry.state.pages.Pages`. It must not change a
+    #: shorter list either, because other reads may share the rows.
     takes_pages: bool = False
 
 

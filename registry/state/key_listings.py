@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -13,11 +13,11 @@ from registry.state.access import (
     any_token,
     unfiltered,
 )
-from registry.state.base import Listing, Query
-from registry.state.kv import ENTRIES, KvPair, list_entries, prefix_index, table_index
+from registry.state.base import Listing, Query, Rows
+from registry.state.kv import ENTRIES, KvPair, decode_entry, list_entries, prefix_index, table_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
-from registry.storage.store import Reader
+from registry.storage.store import Reader, prefix_stop
 
 
 class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -50,14 +50,41 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
         return self.rows_as(ALL_RIGHTS, reader)
 
     def rows_as(self, rights: Rights, reader: Reader) -> Generator[KvPair, None, int]:
+        return self._readable(rights, reader, list_entries(reader, self.prefix))
+
+    def _readable(
+        self, rights: Rights, reader: Reader, pairs: Iterable[KvPair]
+    ) -> Generator[KvPair, None, int]:
         highest, reads_all = 0, rights.allows_all("key", "read")
         sees_any = reads_all
-        for pair in list_entries(reader, self.prefix):
+        for pair in pairs:
             highest = max(highest, pair[1].modify_index)
             if reads_all or rights.allows("key", pair[0], "read"):
                 sees_any = True
                 yield pair
         return _shown_index(reader, self.prefix, highest, sees_any)
+
+    def named_rows(
+        self, reader: Reader, start: bytes, stop: bytes | None
+    ) -> Iterator[tuple[bytes, KvPair]]:
+        """The rows with `start <= key < stop`, each after its key. `stop` must have the prefix."""
+        end = prefix_stop(ENTRIES + self.prefix) if stop is None else ENTRIES + stop
+        cut = len(ENTRIES)
+        for stored, raw in reader.scan(ENTRIES + max(start, self.prefix), end):
+            key = stored[cut:]
+            yield key, (key, decode_entry(raw))
+
+    def select(
+        self, rights: Rights, reader: Reader, rows: Iterable[KvPair]
+    ) -> tuple[int, list[KvPair]]:
+        """Like `run_as`, if `rows` are all rows of `named_rows`."""
+        if not rights.allows_all("key", "read"):
+            readable = Rows(self._readable(rights, reader, rows))
+            pairs = list(readable)
+            return readable.index, pairs
+        pairs = list(rows)
+        highest = max([entry.modify_index for _, entry in pairs], default=0)
+        return prefix_index(reader, self.prefix, highest), pairs
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)

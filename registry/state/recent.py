@@ -172,6 +172,11 @@ class RecentChanges:
             return (part.folded.encode(),) if has_changed else ()
         return tuple(dict.fromkeys(name.encode() for last in tables for name in last.after(index)))
 
+    def has_more_after(self, index: int, part: Followed, count: int) -> bool:
+        """Whether over `count` items of the part's kind changed after `index`, in any part."""
+        tables = (self._last[kind] for kind in _TOPIC_KINDS[part.kind])
+        return any(True for last in tables for _ in islice(last.after(index), count, None))
+
     def _keys_after(self, index: int, part: Followed) -> tuple[bytes, ...] | None:
         keys, trees = self._last[_KEY], self._last[_TREE]
         is_prefix = part.kind == "prefix"

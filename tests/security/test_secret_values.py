@@ -132,6 +132,14 @@ def test_secrets_in_a_long_listing(
     agent.do("DELETE /v1/kv/long/?recurse")
 
 
+def test_a_kept_list_does_not_keep_plain_text(world: World, agent: GuardedAgent) -> None:
+    agent.do("PUT /v1/txn", [op("set", f"kept/{n}", Value=ENCODED, Secret=n > 0) for n in range(2)])
+    for token, value in ((world.reader, ENCODED), (world.writer, None), (world.reader, ENCODED)):
+        entries = agent.do("GET /v1/kv/kept/?recurse", token=token)
+        assert [each["Value"] for each in entries] == [ENCODED, value]
+    agent.do("DELETE /v1/kv/kept/?recurse")
+
+
 def test_no_file_and_no_snapshot_has_the_plain_text(world: World, agent: GuardedAgent) -> None:
     secret, plain = os.urandom(12).hex(), os.urandom(12).hex()
     value = b64encode(secret.encode()).decode()

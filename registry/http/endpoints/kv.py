@@ -6,13 +6,13 @@ without a dictionary.
 
 from __future__ import annotations
 
-from binascii import b2a_base64
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, NotRequired, TypedDict
 from urllib.parse import urlencode
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from registry.errors import Need, PermissionDenied
 from registry.http.api import (
@@ -26,7 +26,7 @@ from registry.http.api import (
     index_headers,
     json_response,
 )
-from registry.http.long_answers import list_response
+from registry.http.long_answers import set_list
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
@@ -42,6 +42,7 @@ from registry.http.operations import (
     rejections,
 )
 from registry.http.params import CAS, READ, REASON, WRITTEN, uint_parameter
+from registry.http.shapes.views import View
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, Query
 from registry.state.key_listings import KvKeys, KvList
@@ -52,6 +53,7 @@ from registry.state.kv import (
     KvDeleteTree,
     KvEntry,
     KvGet,
+    KvPair,
     KvSet,
     KvValue,
     SecretValue,
@@ -122,7 +124,34 @@ _RAW_HEADERS = [
     ("Content-Security-Policy", "sandbox"),
 ]
 
-_ENTRY = b'{"LockIndex":%d,"Key":%b,"Flags":%d%b%b,"CreateIndex":%d,"ModifyIndex":%d}'
+
+class _EntryView(View, frozen=True):
+    """A `KvEntryObject` in the form that is fastest to encode. Bytes become base64."""
+
+    lock_index: int
+    key: str
+    flags: int
+    value: bytes | UnsetType | None
+    secret: bool | UnsetType
+    session: str | UnsetType
+    create_index: int
+    modify_index: int
+
+
+def _entry_view(pair: KvPair) -> _EntryView:
+    key, entry = pair
+    value = entry.value
+    plain = value if isinstance(value, bytes) else value.plain
+    return _EntryView(
+        entry.lock_index,
+        _key_text(key),
+        entry.flags,
+        plain or None,
+        UNSET if plain is value else True,
+        entry.session or UNSET,
+        entry.create_index,
+        entry.modify_index,
+    )
 
 
 def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
@@ -130,32 +159,21 @@ def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
 
     A secret has `Secret`, and null as its value if it is hidden.
     """
-    plain, value = entry.value, b""
-    if isinstance(plain, SecretValue):
-        plain, value = plain.plain, b',"Secret":true'
-    if with_value:
-        shown = b'"%b"' % b2a_base64(plain, newline=False) if plain else b"null"
-        value = b',"Value":' + shown + value
-    session = b',"Session":' + encode_json(entry.session) if entry.session else b""
-    return _ENTRY % (
-        entry.lock_index,
-        key_json(key),
-        entry.flags,
-        value,
-        session,
-        entry.create_index,
-        entry.modify_index,
-    )
+    view = _entry_view((key, entry))
+    return encode_json(view if with_value else msgspec.structs.replace(view, value=UNSET))
 
 
 def key_json(key: bytes) -> bytes:
     """Return a key as JSON string. Each byte that is invalid UTF-8 becomes U+FFFD."""
+    return encode_json(_key_text(key))
+
+
+def _key_text(key: bytes) -> str:
     try:
-        return encode_json(key.decode())
+        return key.decode()
     except UnicodeDecodeError:
         text = key.decode("utf-8", "surrogateescape")
-        shown = ("\ufffd" if "\udc80" <= char <= "\udcff" else char for char in text)
-        return encode_json("".join(shown))
+        return "".join("\ufffd" if "\udc80" <= char <= "\udcff" else char for char in text)
 
 
 @routes.get("/v1/kv/", _KEY, *_LISTING, _RAW, _HIDDEN, UNDECRYPTABLE, _ENTRIES, _NAMES, _PLAIN)
@@ -173,11 +191,11 @@ async def get(request: ApiRequest) -> ApiResponse:
     if _KEYS.of(request):
         separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
         names = KvKeys(prefix=key, separator=separator)
-        return await _list(request, names, key_json, found=not key)
+        return await _list(request, names, _key_text, found=not key)
     reveals = request.agent.config.acl.enabled
     if _RECURSE.of(request):
         entries = KvList(prefix=key, reveals=reveals)
-        return await _list(request, entries, lambda pair: entry_json(*pair))
+        return await _list(request, entries, _entry_view)
     if not key:
         raise _NO_KEY.error()
     meta = await request.agent.read(KvGet(key=key, reveals=reveals), request.options)
@@ -197,14 +215,16 @@ async def get(request: ApiRequest) -> ApiResponse:
 
 
 async def _list(
-    request: ApiRequest, query: Query, show: Callable[[Any], bytes], *, found: bool = False
+    request: ApiRequest, query: Query, show: Callable[[Any], object], *, found: bool = False
 ) -> ApiResponse:
     """Return the rows as JSON list. An empty list is a 404 unless `found` is set."""
     options = msgspec.structs.replace(request.options, takes_pages=True)
     meta = await request.agent.read(query, options)
     if not meta.value and not found:
         return empty_response(404, meta)
-    return await list_response(meta, show)
+    response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
+    await set_list(response, meta.value, show)
+    return response
 
 
 @routes.put("/v1/kv/", _KEY, *_WRITE, _FLAGS, _ACQUIRE, _RELEASE, _SECRET, _VALUE, WRITTEN)

@@ -51,6 +51,9 @@ T = TypeVar("T")
 
 EVENTS_TYPE: Final = "text/event-stream"
 
+#: Longer lists are encoded in the background.
+_LOOP_ROWS_MAX = 256
+
 #: Changes within this time are merged.
 MERGED_S: Final = 0.1
 #: The pause after a batch is this many times as long as the batch took. Otherwise a large service
@@ -241,9 +244,10 @@ class _Follower:
             raise
         except PermissionDenied:  # a hidden key must not end the other topics
             return show(())
-        if isinstance(found, Pages):
+        if isinstance(found, Pages) or (isinstance(found, list) and len(found) > _LOOP_ROWS_MAX):
+            rows = found.rows() if isinstance(found, Pages) else found
             return await in_background(
-                lambda pace: show(pace.through(topic.kind.show(pace.through(found.rows()))))
+                lambda pace: show(pace.through(topic.kind.show(pace.through(rows))))
             )
         if isinstance(query, KvGet):
             found = [] if found is None else [(query.key, found)]

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 from registry.acl.rights import Rights
@@ -59,27 +60,28 @@ class FirstSlice:
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
         """Like `Reader.scan`, but raises `TakesLong` when the slice is over."""
-        if self._look_s:
-            self._look_at_clock()
-        else:
-            self._look_s = time.perf_counter() + FIRST_SLICE_S
-            self._ends_s = time.thread_time() + FIRST_SLICE_S
+        self._look_at_clock()
         pairs = self._scan(start, stop, reverse=reverse, limit=limit)
-        return pairs if limit == 1 else self._within_slice(pairs)
+        return pairs if limit == 1 else self.through(pairs)
+
+    def through(self, rows: Iterable[T]) -> Iterator[T]:
+        """Yield the rows. Raises `TakesLong` when the slice is over."""
+        rest = iter(rows)
+        for row in rest:
+            yield row
+            yield from islice(rest, _ROWS_PER_LOOK - 1)
+            self._look_at_clock()
 
     def _look_at_clock(self) -> None:
         now_s = time.perf_counter()
-        if now_s > self._look_s:
+        if not self._look_s:
+            self._look_s = now_s + FIRST_SLICE_S
+            self._ends_s = time.thread_time() + FIRST_SLICE_S
+        elif now_s > self._look_s:
             left_s = self._ends_s - time.thread_time()
             if left_s <= 0:
                 raise TakesLong
             self._look_s = now_s + left_s
-
-    def _within_slice(self, pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-        for number, pair in enumerate(pairs, 1):
-            yield pair
-            if not number % _ROWS_PER_LOOK:
-                self._look_at_clock()
 
 
 class PacedReader:

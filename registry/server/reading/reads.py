@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from registry.acl.rights import ALL_RIGHTS
 from registry.errors import NoLeader, StorageError
 from registry.raft.shell.reports import NEVER_MS
+from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
 from registry.server.reading.summaries import Summaries
@@ -67,6 +68,7 @@ class Reads:
         self._access = access
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
+        self._lists = KeptLists(machine)
         self.summaries = Summaries(machine)
         self._gate = gate
         self._hold_timeout_s = hold_timeout_s
@@ -185,6 +187,8 @@ class Reads:
             return index, pages if options.takes_pages else list(pages.rows())
         self._first_slice.begin()
         try:
+            if options.takes_pages and (kept := self._lists.run(query, rights, self._first_slice)):
+                return kept
             if rights is None:
                 return query.run(self._first_slice)
             return query.run_as(rights, self._first_slice)

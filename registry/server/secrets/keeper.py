@@ -157,6 +157,8 @@ class SecretKeeper:
             return await self._outcome(value, reader)
         if isinstance(value, Pages):
             return await self._pages(value, reader)
+        if not any(isinstance(entry.value, SecretValue) for _, entry in value):
+            return value  # a copy would lose the kept JSON of its rows
         return await self._pairs(value, reader)
 
     async def _outcome(self, outcome: TxnOutcome, rights: Rights | None) -> TxnOutcome:

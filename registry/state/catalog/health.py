@@ -24,11 +24,14 @@ from registry.state.base import DiscoveryQuery, Listing, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
     find_instances,
+    first_instance,
     has_meta,
     has_tags,
     instance_topics,
     instances_index,
-    run_for_service,
+    instances_with_nodes,
+    rows_on_nodes,
+    visible_instances,
 )
 from registry.state.catalog.records import (
     CHECKS,
@@ -71,6 +74,13 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
     node: Node
     service: Service
     checks: list[Check]
+
+
+def _is_passing(instance: InstanceHealth) -> bool:
+    for check in instance.checks:  # noqa: SIM110 - `all` needs a generator for each instance
+        if check.status != PASSING:
+            return False
+    return True
 
 
 class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
@@ -147,21 +157,49 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     visible = rows_where(may_read_instance)
 
     def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
-        return run_for_service(self, self.name, rights, reader)
+        return visible_instances(self, self.name, rights, reader, self.run(reader))
 
     def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         found = find_instances(reader, self.name, connect=self.connect)
         index = instances_index(reader, found, _TABLES, connect=self.connect)
         wanted = [service for service in found if has_tags(service.tags, self.tags)]
         health = with_checks(reader, self.name, wanted, together=not self.connect)
-        result = [each for each in health if self._fits(each)]
-        coordinates.sort_by_distance(reader, self.near, result, lambda each: each.node.node)
-        return index, result
+        return index, self._chosen(reader, health)
 
-    def _fits(self, each: InstanceHealth) -> bool:
-        if not has_meta(each.node.meta, self.node_meta):
-            return False
-        return not self.passing_only or all(check.status == PASSING for check in each.checks)
+    def named_rows(
+        self, reader: Reader, start: bytes, stop: bytes | None
+    ) -> Iterator[tuple[bytes, InstanceHealth]]:
+        """All instances on a range of nodes, each after the lower-case name of its node."""
+        # Both tables have the same order, and the key of a check starts with that of its instance.
+        own = rows_on_nodes(reader, INSTANCE_CHECKS, self.name, start, stop)
+        check, last = next(own, None), None
+        for key, name, node, service in instances_with_nodes(reader, self.name, start, stop):
+            if node is not last:
+                last, shared = node, node_level_checks(reader, node.node)
+            checks = list(shared)
+            while check and (owner := check[0][: len(key)]) <= key:
+                if owner == key:
+                    checks.append(INSTANCE_CHECKS.decode(check[1]))
+                check = next(own, None)
+            yield name, InstanceHealth(node, service, checks)
+
+    def select(
+        self, rights: Rights, reader: Reader, rows: Iterable[InstanceHealth]
+    ) -> tuple[int, list[Any]]:
+        """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
+        tagged = [each for each in rows if has_tags(each.service.tags, self.tags)]
+        first = first_instance(reader, self.name, tagged)
+        index = instances_index(reader, first, _TABLES, connect=False)
+        answer = index, self._chosen(reader, tagged)
+        return visible_instances(self, self.name, rights, reader, answer)
+
+    def _chosen(self, reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
+        if self.node_meta:
+            rows = [each for each in rows if has_meta(each.node.meta, self.node_meta)]
+        if self.passing_only:
+            rows = list(filter(_is_passing, rows))
+        coordinates.sort_by_distance(reader, self.near, rows, lambda each: each.node.node)
+        return rows
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, connect=self.connect)

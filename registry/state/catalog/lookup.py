@@ -5,14 +5,17 @@ The lookup has functions for its index and for its topics.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import Any
 
-from registry.acl.rights import Rights
+from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.state.base import Query, max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
+    INSTANCES,
+    NODES,
     connect_topic,
     fold,
     get_service,
@@ -20,9 +23,11 @@ from registry.state.catalog.records import (
     service_index,
     service_topic,
 )
+from registry.state.tables import Table
 from registry.state.topics import Topic
-from registry.storage.store import Reader
-from registry.values.catalog import Service
+from registry.storage.keys import SEPARATOR, decode_part, encode_part
+from registry.storage.store import Reader, prefix_stop
+from registry.values.catalog import Node, Service
 
 
 def find_instances(reader: Reader, name: str, *, connect: bool) -> list[Service]:
@@ -32,6 +37,40 @@ def find_instances(reader: Reader, name: str, *, connect: bool) -> list[Service]
     pointers = CONNECT.scan(reader, fold(name))
     found = (get_service(reader, pointer.node, pointer.id) for pointer in pointers)
     return [service for service in found if service is not None]
+
+
+def rows_on_nodes(
+    reader: Reader, table: Table[Any], name: str, start: bytes, stop: bytes | None
+) -> Iterator[tuple[bytes, bytes]]:
+    """The encoded rows of a service on the nodes with `start <= lower-case name < stop`.
+
+    The table must be ordered by service name and node. The returned keys start with the node.
+    """
+    prefix = table.key(fold(name))
+    end, cut = prefix_stop(prefix) if stop is None else prefix + encode_part(stop), len(prefix)
+    return ((key[cut:], raw) for key, raw in reader.scan(prefix + encode_part(start), end))
+
+
+def instances_with_nodes(
+    reader: Reader, name: str, start: bytes, stop: bytes | None
+) -> Iterator[tuple[bytes, bytes, Node, Service]]:
+    """Like `rows_on_nodes`, for instances: the key, the node's lower-case name, and the records."""
+    last, node_name, node = b"", b"", None
+    for key, raw in rows_on_nodes(reader, INSTANCES, name, start, stop):
+        if (part := key.partition(SEPARATOR)[0] + SEPARATOR) != last:
+            stored = reader.get(NODES.prefix + part)
+            last, node_name = part, decode_part(part)
+            node = None if stored is None else NODES.decode(stored)
+        if node is not None:  # a restored state may have an instance without its node
+            yield key, node_name, node, INSTANCES.decode(raw)
+
+
+def first_instance(reader: Reader, name: str, rows: list[Any]) -> Iterable[Service]:
+    """At most one instance of a service, which is enough for `instances_index`.
+
+    `rows` save a scan if there are any. They have an instance as `service`.
+    """
+    return [rows[0].service] if rows else islice(instances_of(reader, name), 1)
 
 
 def instances_index(
@@ -65,7 +104,7 @@ def instance_topics(
 
 
 def has_meta(meta: dict[str, str] | None, wanted: dict[str, str]) -> bool:
-    return all((meta or {}).get(key) == value for key, value in wanted.items())
+    return not wanted or all((meta or {}).get(key) == value for key, value in wanted.items())
 
 
 def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bool:
@@ -76,9 +115,13 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
     return all(tag.lower() in have for tag in wanted)
 
 
-def run_for_service(query: Query, name: str, rights: Rights, reader: Reader) -> tuple[int, Any]:
-    """`Query.run_as` for a read of one service. The index does not show if a hidden one exists."""
-    index, value = Query.run_as(query, rights, reader)
+def visible_instances(
+    query: Query, name: str, rights: Rights, reader: Reader, answer: tuple[int, list[Any]]
+) -> tuple[int, list[Any]]:
+    """A token's part of a read of one service. The index does not show if a hidden one exists."""
+    if rights is ALL_RIGHTS:
+        return answer
+    index, value = answer[0], query.visible(rights, answer[1])
     if value:
         return index, value
     stored = next(instances_of(reader, name), None)  # its name may differ in case

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -27,11 +27,13 @@ from registry.state.base import DiscoveryQuery, Query, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
     find_instances,
+    first_instance,
     has_meta,
     has_tags,
     instance_topics,
     instances_index,
-    run_for_service,
+    instances_with_nodes,
+    visible_instances,
 )
 from registry.state.catalog.records import (
     INSTANCES,
@@ -46,7 +48,7 @@ from registry.state.catalog.records import (
     services_of_node,
 )
 from registry.state.topics import Topic, table_topic
-from registry.storage.store import Reader
+from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
 
 #: The servers' own service. It does not count as billable.
@@ -86,6 +88,16 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
         return max_index(reader, "nodes"), nodes
 
 
+class _Tagged(msgspec.Struct, frozen=True, gc=False):
+    """The fields of a `Service` that `ListServices` needs. Decoding skips the others."""
+
+    name: str = ""
+    tags: tuple[str, ...] | None = None
+
+
+_decode_tagged = msgspec.msgpack.Decoder(_Tagged).decode
+
+
 class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=True):
     """The service names with the tags of their instances: `dict[str, list[str]]`, sorted."""
 
@@ -112,9 +124,10 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
             tags.setdefault(service.name, set()).update(service.tags or ())
         return index, {name: sorted(tags[name]) for name in sorted(tags)}
 
-    def _services(self, rights: Rights, reader: Reader) -> Iterable[Service]:
+    def _services(self, rights: Rights, reader: Reader) -> Iterable[Service | _Tagged]:
         if not self.node_meta:
-            return INSTANCES.scan(reader)
+            rows = reader.scan(INSTANCES.prefix, prefix_stop(INSTANCES.prefix))
+            return (_decode_tagged(raw) for _, raw in rows)
         # A match would tell the metadata of a hidden node.
         found = _instances_on_nodes(reader, self.node_meta)
         return (each.service for each in found if may_read_node(rights, each.node))
@@ -143,7 +156,7 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     visible = rows_where(may_read_instance)
 
     def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
-        return run_for_service(self, self.name, rights, reader)
+        return visible_instances(self, self.name, rights, reader, self.run(reader))
 
     def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = find_instances(reader, self.name, connect=self.connect)
@@ -158,6 +171,26 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
         ]
         coordinates.sort_by_distance(reader, self.near, result, lambda each: each.service.node)
         return index, result
+
+    def named_rows(
+        self, reader: Reader, start: bytes, stop: bytes | None
+    ) -> Iterator[tuple[bytes, ServiceInstance]]:
+        """All instances on a range of nodes, each after the lower-case name of its node."""
+        for _, name, node, service in instances_with_nodes(reader, self.name, start, stop):
+            yield name, ServiceInstance(node, service)
+
+    def select(
+        self, rights: Rights, reader: Reader, rows: Iterable[ServiceInstance]
+    ) -> tuple[int, list[Any]]:
+        """Like `run_as` without `connect`, if `rows` are all rows of `named_rows`."""
+        result = [
+            each
+            for each in rows
+            if has_tags(each.service.tags, self.tags) and has_meta(each.node.meta, self.node_meta)
+        ]
+        index = instances_index(reader, first_instance(reader, self.name, result), connect=False)
+        coordinates.sort_by_distance(reader, self.near, result, lambda each: each.service.node)
+        return visible_instances(self, self.name, rights, reader, (index, result))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, instances_topic, connect=self.connect)

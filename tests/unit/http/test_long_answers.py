@@ -13,6 +13,7 @@ from registry.background import Pace
 from registry.http.server import HttpServer
 from registry.http.ui import catalog as internal_ui
 from registry.http.ui.catalog import summary_json
+from registry.server.reading import long_reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.summaries import ServiceSummary
@@ -53,9 +54,11 @@ class PagingBackend(InstantBackend):
     given = 0
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        if not self.pages:
+            return await super().read(query, options)
         whole = msgspec.structs.replace(options, takes_pages=False)
         result = await super().read(query, whole)
-        if not (self.pages and options.takes_pages and isinstance(result.value, list)):
+        if not (options.takes_pages and isinstance(result.value, list)):
             return result
         self.given += 1
         return msgspec.structs.replace(result, value=Pages(type(query), encode_pages(result.value)))
@@ -78,8 +81,9 @@ async def filled() -> PagingBackend:
 
 @pytest.mark.parametrize("encoding", ["identity", "gzip"])
 async def test_a_long_response_is_the_same_as_a_short_one(
-    serve: Callable[..., Awaitable[HttpServer]], encoding: str
+    serve: Callable[..., Awaitable[HttpServer]], encoding: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
     backend = await filled()
     server = await serve(backend=backend)
 
