@@ -22,7 +22,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 	campaign crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
-	leak-campaign random-campaign ui-campaign screenshots
+	leak-campaign random-campaign ui-campaign screenshots bench
 
 # Without compiled modules each command and each agent takes three times as long to start.
 unexport PYTHONDONTWRITEBYTECODE
@@ -108,6 +108,9 @@ ui-fresh:  ## check that registry/ui/built is what the sources give
 format: $(VENV)/.test  ## rewrite the sources in the house style
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+
+bench: $(VENV)/.run  ## speed and growth, with a picture in build/bench; VS=consul measures yours, too
+	PYTHONPATH=tests $(BIN)/python -m support.bench $(if $(VS),--vs '$(VS)') $(BENCH_ARGS)
 
 campaign: $(VENV)/.test  ## a long run of the consensus simulation (CAMPAIGN_RUNS=20000)
 	PYTHONPATH=tests $(BIN)/python -m support.campaign --runs $(CAMPAIGN_RUNS)

@@ -1,0 +1,47 @@
+"""HTTP load by the program wrk."""
+
+from __future__ import annotations
+
+import re
+import signal
+import subprocess
+import tempfile
+from collections.abc import Callable
+
+CONNECTIONS = 64
+
+
+def request_rate(
+    url: str,
+    seconds: int,
+    script: str = "",
+    connections: int = CONNECTIONS,
+    *,
+    during: Callable[[], object] | None = None,
+) -> float:
+    """Return the requests per second. Raises RuntimeError if any request fails.
+
+    `script` is Lua code that makes the requests. With `during`, the load ends when it returns.
+    """
+    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s"]
+    with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
+        file.write(script)
+        file.flush()
+        with subprocess.Popen(
+            [*command, "-s", file.name, url],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as process:
+            if during is not None:
+                try:
+                    during()
+                finally:
+                    process.send_signal(signal.SIGINT)
+            printed, complaints = process.communicate()
+    found = re.search(r"Requests/sec:\s+([\d.]+)", printed)
+    rate = float(found[1]) if found else 0.0
+    # After a mistake in the script, wrk complains and then sends plain requests.
+    if complaints or not rate or "Non-2xx" in printed or "Socket errors" in printed:
+        raise RuntimeError(f"errors under load:\n{complaints}{printed}")
+    return rate
