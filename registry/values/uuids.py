@@ -6,16 +6,20 @@ dashes may be anywhere.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 _CHARACTERS: Final = 36
 _HYPHENS_MAX: Final = 4
 _HYPHENS_AT: Final = (8, 13, 18, 23)
 _HEX_DIGITS: Final = frozenset(b"0123456789abcdefABCDEF")
+_USUAL: Final = re.compile("-".join(f"[0-9a-fA-F]{{{digits}}}" for digits in (8, 4, 4, 4, 12)))
 
 
 def strict_uuid_error(text: str) -> str | None:
     """The error if the text is not a UUID with its dashes in the usual places, or None."""
+    if _USUAL.fullmatch(text):
+        return None
     spelt = _bytes(text)
     if len(spelt) != _CHARACTERS:
         return "uuid string is wrong length"

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Coroutine
+from typing import cast
 
 from registry.agent.checks.base import Follower, Report, TellsTimeout, timed_out_text, timeout_of
 from registry.agent.clock import Clock, pause
@@ -107,8 +108,8 @@ async def run_check(
 
     The check runs at its interval, or decides itself when to report (`Follower`).
     """
-    if isinstance(runner, Follower):
-        await _follow(runner, definition.id, report, clock)
+    if hasattr(runner, "follow"):  # `isinstance` is slow with protocols
+        await _follow(cast("Follower", runner), definition.id, report, clock)
         return
     threshold = Threshold(definition.id, definition)
     interval_s = definition.interval_ns / SECOND

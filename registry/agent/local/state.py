@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from registry.agent.checks.base import CheckContext, NeedsContext
+from registry.agent.checks.base import CheckContext
 from registry.agent.checks.scheduler import CheckScheduler, run_check
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
@@ -449,7 +449,7 @@ class LocalState:
         if runner is None:
             self._scheduler.stop(check.check_id)
             return
-        if isinstance(runner, NeedsContext):
+        if hasattr(runner, "bind"):  # `NeedsContext`; `isinstance` is slow with protocols
             runner.bind(
                 CheckContext(
                     check_id=check.check_id,
