@@ -32,7 +32,6 @@ class _Anything:
 _PLAIN: Final[dict[Any, Any]] = {
     int: Annotated[int, msgspec.Meta(le=_INT64_MAX)],
     float: Annotated[float, msgspec.Meta(ge=-sys.float_info.max, le=sys.float_info.max)],
-    bytes: memoryview,  # saves a copy
     Any: _Anything,
 }
 

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.acl.rights import Rights
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
@@ -279,28 +280,30 @@ def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> T
 
 
 def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
-    prepared, errors = _for_each(_prepare, tx, operations)
-    if errors:
-        return TxnOutcome(errors=errors)
-    results, errors = _for_each(_run_operation, tx, prepared)
-    return TxnOutcome(errors=errors) if errors else TxnOutcome(results=tuple(chain(*results)))
+    prepared: list[Any] = [
+        _prepare_kv(tx, op) if isinstance(op, KvOperation) else _prepare(op) for op in operations
+    ]
+    if Refused in map(type, prepared):
+        return _failure(prepared)
+    results: list[Any] = []
+    for op in prepared:
+        if not isinstance(op, KvOperation):
+            results.append(_run_in_catalog(tx, op))
+        else:
+            results.append(_write_key(tx, op) if op.verb in _KV_WRITES else _read_key(tx, op))
+    if Refused in map(type, results):
+        return _failure(results)
+    return TxnOutcome(results=tuple(chain.from_iterable(results)))
 
 
-def _for_each(
-    step: Callable[[Transaction, TxnOperation], Any], tx: Transaction, ops: Sequence[TxnOperation]
-) -> tuple[list[Any], tuple[TxnError, ...]]:
-    """The results of `step` for all operations, and an error for each one that it refused."""
-    results = [step(tx, op) for op in ops]
-    if Refused not in map(type, results):
-        return results, ()
+def _failure(results: Sequence[object]) -> TxnOutcome:
+    """The outcome with an error for each operation that was refused."""
     refusals = ((at, each) for at, each in enumerate(results) if isinstance(each, Refused))
-    return results, tuple(TxnError(at, each.reason) for at, each in refusals)
+    return TxnOutcome(errors=tuple(TxnError(at, each.reason) for at, each in refusals))
 
 
-def _prepare(tx: Transaction, operation: TxnOperation) -> TxnOperation | Refused:
+def _prepare(operation: _CatalogOperation) -> TxnOperation | Refused:
     """The operation with its defaults, or the reason why it is invalid."""
-    if isinstance(operation, KvOperation):
-        return _prepare_kv(tx, operation)
     if operation.verb == "get":
         return operation
     if isinstance(operation, NodeOperation):
@@ -309,10 +312,10 @@ def _prepare(tx: Transaction, operation: TxnOperation) -> TxnOperation | Refused
         service = catalog.prepare_service(operation.service)
         if isinstance(service, Refused):
             return service
-        return msgspec.structs.replace(operation, service=service)
+        return replace(operation, service=service)
     check = operation.check
-    named = msgspec.structs.replace(check, check_id=check.check_id or check.name)
-    return msgspec.structs.replace(operation, check=named)
+    named = replace(check, check_id=check.check_id or check.name)
+    return replace(operation, check=named)
 
 
 def _prepare_kv(tx: Transaction, operation: KvOperation) -> TxnOperation | Refused:
@@ -324,12 +327,6 @@ def _prepare_kv(tx: Transaction, operation: KvOperation) -> TxnOperation | Refus
 
 
 _Outcome = Sequence[Result] | Refused
-
-
-def _run_operation(tx: Transaction, op: TxnOperation) -> _Outcome:
-    if not isinstance(op, KvOperation):
-        return _run_in_catalog(tx, op)
-    return _write_key(tx, op) if op.verb in _KV_WRITES else _read_key(tx, op)
 
 
 # Keys
@@ -367,7 +364,7 @@ def _without_value(key: bytes, entry: KvEntry | Refused) -> _Outcome:
     if not isinstance(entry, KvEntry):
         return entry
     value = b"" if isinstance(entry.value, bytes) else SecretValue()
-    return [KvResult(key, msgspec.structs.replace(entry, value=value))]
+    return (KvResult(key, replace(entry, value=value)),)
 
 
 def _read_key(tx: Transaction, op: KvOperation) -> _Outcome:
@@ -423,7 +420,7 @@ def _target(op: _CatalogOperation) -> _Target:
     if isinstance(op, CheckOperation):
         key = (op.check.node, op.check.check_id)
         return _Target(op.check, key, get_check, catalog.set_check, catalog.delete_check)
-    service, key = msgspec.structs.replace(op.service, node=op.node), (op.node, op.service.id)
+    service, key = replace(op.service, node=op.node), (op.node, op.service.id)
     return _Target(service, key, get_service, catalog.set_service, catalog.delete_service)
 
 

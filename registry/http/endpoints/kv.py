@@ -138,7 +138,7 @@ class _EntryView(View, frozen=True):
     modify_index: int
 
 
-def _entry_view(pair: KvPair) -> _EntryView:
+def entry_view(pair: KvPair) -> _EntryView:
     key, entry = pair
     value = entry.value
     plain = value if isinstance(value, bytes) else value.plain
@@ -159,7 +159,7 @@ def entry_json(key: bytes, entry: KvEntry, *, with_value: bool = True) -> bytes:
 
     A secret has `Secret`, and null as its value if it is hidden.
     """
-    view = _entry_view((key, entry))
+    view = entry_view((key, entry))
     return encode_json(view if with_value else msgspec.structs.replace(view, value=UNSET))
 
 
@@ -195,7 +195,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     reveals = request.agent.config.acl.enabled
     if _RECURSE.of(request):
         entries = KvList(prefix=key, reveals=reveals)
-        return await _list(request, entries, _entry_view)
+        return await _list(request, entries, entry_view)
     if not key:
         raise _NO_KEY.error()
     meta = await request.agent.read(KvGet(key=key, reveals=reveals), request.options)

@@ -17,7 +17,7 @@ from registry.http.endpoints.kv import (
     UNDECRYPTABLE,
     KvEntryObject,
     body_within,
-    entry_json,
+    entry_view,
 )
 from registry.http.errors import denial_headers
 from registry.http.operations import Answer, Refusal
@@ -235,7 +235,7 @@ async def _response(outcome: TxnOutcome, **more: Any) -> ApiResponse:
 
 def _result_json(result: KvResult | Node | Service | Check) -> dict[str, Any]:
     if isinstance(result, KvResult):
-        return {"KV": msgspec.Raw(entry_json(result.key, result.entry))}
+        return {"KV": entry_view((result.key, result.entry))}
     if isinstance(result, Node):
         return {"Node": node_view(result)}
     if isinstance(result, Service):
