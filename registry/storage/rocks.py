@@ -64,7 +64,17 @@ from registry.errors import Corrupt, DiskFull, Locked, StorageError
 from registry.private_files import make_private_directory
 from registry.storage.format import check_format
 from registry.storage.store import Batch, Staged
-from registry.storage.wal import SyncedFile, Tear, cut, find_tear, log_files, sync_directory
+from registry.storage.wal import (
+    SYNCS_PER_PADDING,
+    SyncedFile,
+    Tear,
+    cut,
+    find_tear,
+    gains_by_padding,
+    log_files,
+    pad_log,
+    sync_directory,
+)
 
 logger = logging.getLogger("registry.storage")
 
@@ -387,6 +397,8 @@ class RocksStore:
         self._database: Any = database  # None once closed
         self.read_only = synced is None
         self._synced = synced
+        self._syncs = 0
+        self._pads_log = gains_by_padding(directory)
         self._sync_lock = threading.Lock()
         self._flush_lock = threading.Lock()
         self._failure: StorageError | None = None
@@ -562,6 +574,9 @@ class RocksStore:
                 database = self._open()
                 if self._synced is None:
                     return
+                self._syncs += 1
+                if self._pads_log and not self._syncs % SYNCS_PER_PADDING:
+                    pad_log(self.directory)
                 sequence = database.latest_sequence_number()
                 database.flush_wal(True)
                 self._synced.note(sequence)

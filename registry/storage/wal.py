@@ -20,11 +20,11 @@ batch without operations uses none.
 from __future__ import annotations
 
 import fcntl
-import mmap
 import os
 import struct
 import zlib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -36,10 +36,15 @@ RECYCLABLE = range(5, 9)
 
 SYNCED_FILE = "SYNCED"
 
+#: The store calls `pad_log` once in this many syncs. Syncs of up to 1 KiB never use up the zeros.
+SYNCS_PER_PADDING = 64
+_PADDING_BYTES = 2 * BLOCK_BYTES
+
+#: These overwrite in place, and their appends are atomic. Those of a network file system are not.
+_PADDED_FILE_SYSTEMS = (b"ext4", b"xfs")
+
 _length_and_type = struct.Struct("<HB").unpack_from
 _sequence_and_count = struct.Struct("<QI").unpack
-
-Buffer = bytes | mmap.mmap
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,13 +133,50 @@ def log_number(path: Path) -> int:
     return int(path.stem)
 
 
+def gains_by_padding(directory: Path) -> bool:
+    """Whether the directory is on a file system for which `pad_log` is safe and useful."""
+    try:
+        device = directory.stat().st_dev
+        mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()
+    except OSError:
+        return False
+    number = b"%d:%d" % (os.major(device), os.minor(device))
+    return any(
+        fields[2] == number and fields[fields.index(b"-") + 1] in _PADDED_FILE_SYSTEMS
+        for fields in map(bytes.split, mounts)
+    )
+
+
+def pad_log(directory: Path) -> None:
+    """Append zeros to the newest log, unless it ends with enough of them.
+
+    RocksDB writes at its own position, so it overwrites the zeros. The size of the file stays the
+    same then, and a sync need not write the file's metadata too: it takes half the time. Recovery
+    reads zeros as "nothing written here". An append never overwrites a record, so another thread
+    may write meanwhile.
+    """
+    # The log may be deleted meanwhile. If the disk is full or broken, the next write reports it.
+    with suppress(OSError, ValueError):
+        names = (name for name in os.listdir(directory) if name.endswith(".log"))
+        newest = max(names, key=lambda name: (len(name), name))
+        file = os.open(directory / newest, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
+        try:
+            size = os.fstat(file).st_size
+            tail = os.pread(file, _PADDING_BYTES, max(0, size - _PADDING_BYTES))
+            if tail != bytes(_PADDING_BYTES):
+                # Up to the end of a block: RocksDB takes a rest of a few bytes for a torn header.
+                os.write(file, bytes(_PADDING_BYTES + -size % BLOCK_BYTES))
+        finally:
+            os.close(file)
+
+
 def find_tear(logs: Sequence[Path], oldest_live: Callable[[], int]) -> Tear | None:
     """The first position after which the logs are invalid; None if they are complete.
 
     `oldest_live` returns the number of the first log that is still needed. It is called only if a
     log other than the last one looks damaged, because that may be an old leftover.
     """
-    contents = [_read_file(path) for path in logs]
+    contents = [read_log(path.read_bytes()) for path in logs]
     reached: int | None = None
     for position, (path, content) in enumerate(zip(logs, contents, strict=True)):
         if content.next is not None:
@@ -149,7 +191,7 @@ def find_tear(logs: Sequence[Path], oldest_live: Callable[[], int]) -> Tear | No
     return None
 
 
-def read_log(raw: Buffer) -> LogContent:
+def read_log(raw: bytes) -> LogContent:
     """Read the records of one log, up to the first invalid one."""
     size = len(raw)
     offset = end = 0
@@ -211,11 +253,3 @@ def sync_directory(directory: Path) -> None:
         os.fsync(handle)
     finally:
         os.close(handle)
-
-
-def _read_file(path: Path) -> LogContent:
-    with path.open("rb") as file:
-        if not os.fstat(file.fileno()).st_size:
-            return LogContent(0, None, None, whole=True)
-        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as raw:
-            return read_log(raw)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 import struct
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,16 @@ import pytest
 from registry.errors import Corrupt, StorageError
 from registry.storage import rocks
 from registry.storage.rocks import RocksStore
-from registry.storage.wal import BLOCK_BYTES, SyncedFile, find_tear, log_files, read_log
+from registry.storage.wal import (
+    BLOCK_BYTES,
+    SYNCS_PER_PADDING,
+    SyncedFile,
+    find_tear,
+    gains_by_padding,
+    log_files,
+    pad_log,
+    read_log,
+)
 from registry.testing.storage import own, put
 
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
@@ -220,3 +230,61 @@ def log_sequence(directory: Path) -> range:
 def batch_bytes(raw: bytes) -> int:
     """The size of each record but the first. The test cuts the log between records."""
     return len(record(FULL, batch(0, 1, b"\x01\x06" + b"000000" + b"\xf4\x03" + b"v" * 500)))
+
+
+# -- zeros ahead of the log
+
+
+def pairs_after_opening(directory: Path) -> list[tuple[bytes, bytes]]:
+    with contextlib.closing(RocksStore.open(directory)) as store:
+        return own(store.scan(b""))
+
+
+def test_writes_overwrite_the_padding_and_a_tear_in_it_is_cut(tmp_path: Path) -> None:
+    if not gains_by_padding(tmp_path):
+        pytest.skip("logs are not padded on this file system")
+    live = tmp_path / "live"
+    with contextlib.closing(RocksStore.open(live)) as store:
+        for _ in range(SYNCS_PER_PADDING):
+            store.sync()
+        (log,) = log_files(live)
+        size = log.stat().st_size
+        put(store, (b"a", b"synced"))
+        pad_log(live)
+        store.sync()
+        synced = read_log(log.read_bytes()).end
+        put(store, (b"b", b"unsynced"))
+        raw = log.read_bytes()
+        assert len(raw) == size
+        for kept in (synced - 1, synced, synced + 5, synced + 10, synced + 22):
+            victim = Path(shutil.copytree(live, tmp_path / str(kept), copy_function=copy_if_there))
+            (victim / log.name).write_bytes(raw[:kept].ljust(size, b"\x00"))
+            if kept < synced:
+                with pytest.raises(Corrupt):
+                    RocksStore.open(victim)
+            else:
+                assert pairs_after_opening(victim) == [(b"a", b"synced")]
+
+
+def test_padding_during_writes_destroys_no_record(tmp_path: Path) -> None:
+    live = tmp_path / "live"
+    pairs = [(b"%04d" % number, b"v" * (number * 7919 % 40_000)) for number in range(300)]
+    with contextlib.closing(RocksStore.open(live)) as store:
+        with ThreadPoolExecutor(1) as thread:
+            for pair in pairs:
+                thread.submit(pad_log, live)
+                put(store, pair)
+        shutil.copytree(live, tmp_path / "crashed", copy_function=copy_if_there)
+    assert pairs_after_opening(tmp_path / "crashed") == pairs
+
+
+def test_padding_between_two_logs_is_no_gap(
+    two_logs: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    plain = Path(shutil.copytree(two_logs, tmp_path / "plain"))
+    _, second = log_files(two_logs)
+    aside = second.rename(tmp_path / "aside")
+    pad_log(two_logs)
+    aside.rename(second)
+    assert pairs_after_opening(two_logs) == pairs_after_opening(plain)
+    assert "torn" not in caplog.text
