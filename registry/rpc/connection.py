@@ -21,6 +21,10 @@ logger = logging.getLogger("registry.rpc")
 #: If more bytes than this wait to be sent, because the peer reads slowly, new requests wait too.
 SEND_BUFFER_BYTES = 1 << 20
 
+#: Smaller requests and answers wait for the end of the event loop's iteration, and share one write.
+#: Larger ones are written at once, so that a full send buffer stops the next ones.
+GATHERED_BYTES_MAX = 4096
+
 #: How often an idle peer is pinged.
 IDLE_PING_S = 10.0
 
@@ -64,6 +68,7 @@ class Connection(asyncio.Protocol):
         self._writable = asyncio.Event()
         self._writable.set()
         self._reason = "it was closed"
+        self._is_flush_due = False
         self._pings = 0
         self._pinged_at: float | None = None  # when the unanswered ping was sent, if there is one
         #: Loop times: when TCP connected, and when the peer was last heard and last used.
@@ -119,7 +124,11 @@ class Connection(asyncio.Protocol):
         answer: asyncio.Future[bytes] = self._loop.create_future()
         self._answers[request_id] = answer
         self.used_at = self._loop.time()
-        self._flush()
+        if len(body) > GATHERED_BYTES_MAX:
+            self._flush()
+        elif not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
         try:
             return await answer
         finally:
@@ -200,7 +209,7 @@ class Connection(asyncio.Protocol):
         self._writable.set()
 
     def _handle_frame(self, frame: AnyFrame) -> None:
-        if isinstance(frame, stream.RpcResponse | stream.RpcFailure):
+        if isinstance(frame, stream.ANSWERS):
             # If the caller was cancelled but has not run since, its future is already done.
             answer = self._answers.pop(frame.id)
             if answer.done():
@@ -221,10 +230,11 @@ class Connection(asyncio.Protocol):
 
     def _end_if_drained(self) -> None:
         """After a Goodbye, end the connection as soon as all open requests are answered."""
-        if self._stream.phase is StreamPhase.LEAVING and not self._answers:
+        if not self._answers and self._stream.phase is StreamPhase.LEAVING:
             self._end(self._reason)
 
     def _flush(self) -> None:
+        self._is_flush_due = False
         if self._transport is None:
             return
         data = self._stream.data_to_send()

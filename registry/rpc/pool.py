@@ -135,8 +135,12 @@ class Pool:
 
     def is_connected(self, address: str) -> bool:
         """Whether there is an open connection to `address`."""
+        return self.open_connection(address) is not None
+
+    def open_connection(self, address: str) -> Connection | None:
+        """The connection to `address` if it is open; never dials."""
         peer = self._peers.get(address)
-        return peer is not None and peer.connection is not None and peer.connection.is_open
+        return peer.connection if peer and peer.connection and peer.connection.is_open else None
 
     async def call(self, address: str, method: str, body: bytes) -> bytes:
         """Send a request to `address`. See `Connection.call`."""

@@ -34,7 +34,7 @@ from registry.errors import (
 from registry.rpc import stream
 from registry.rpc.caller import NOT_A_SERVER
 from registry.rpc.caller import Caller as Caller
-from registry.rpc.connection import SEND_BUFFER_BYTES
+from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
@@ -262,7 +262,7 @@ class _Session(asyncio.Protocol):
             from registry.rpc.encryption import channel  # late: it is optional
 
             self._channel = channel.AcceptingChannel(server.security)
-        self._is_outdated = False
+        self._is_outdated = self._is_flush_due = False
         self._entered = False
         self.host = ""
         #: The tasks of the requests that are not answered yet.
@@ -355,6 +355,8 @@ class _Session(asyncio.Protocol):
         self._flush()
 
     def end(self) -> None:
+        if self._is_flush_due:
+            self._flush()
         if self._entered:
             self._transport.abort()
             self.connection_lost(None)
@@ -444,7 +446,8 @@ class _Session(asyncio.Protocol):
             return
         self._server.answering_bytes += size
         task = self._server.spawn(self._answer(request))
-        task.add_done_callback(lambda _: self._server.count_answered(size))
+        if size:
+            task.add_done_callback(lambda _: self._server.count_answered(size))
         self.answering[request.id] = task
 
     def _handle_notice(self, notice: stream.RpcNotice) -> None:
@@ -462,6 +465,7 @@ class _Session(asyncio.Protocol):
     async def _answer(self, request: stream.RpcRequest) -> None:
         assert self._caller is not None, "requests come after Hello"
         self._server.count("rpc.request")
+        body = b""
         try:
             self._server.validate_method(self._caller, request.method)
             handler = self._server.handlers.get(request.method)
@@ -482,9 +486,14 @@ class _Session(asyncio.Protocol):
             self._stream.respond(request.id, body)
         finally:
             self.answering.pop(request.id, None)  # missing if it was cancelled
-        self._flush()
+        if len(body) > GATHERED_BYTES_MAX:
+            self._flush()
+        elif not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
+        self._is_flush_due = False
         if not self._entered:
             return
         data = self._stream.data_to_send()

@@ -115,6 +115,8 @@ AnyFrame = (
     Hello | Goodbye | RpcRequest | RpcResponse | RpcFailure | Cancel | RpcNotice | RpcPing | Pong
 )
 
+ANSWERS = (RpcResponse, RpcFailure)
+
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[AnyFrame] = msgspec.msgpack.Decoder(AnyFrame)
 
@@ -162,6 +164,7 @@ class Stream:
 
     def __init__(self, side: Side, hello: Hello, limits: ConnectionLimits | None = None) -> None:
         self._side = side
+        self._allowed = _ALLOWED[side]
         self._hello = hello
         self._limits = limits or ConnectionLimits()
         sizes = (self._limits.request_bytes_max, self._limits.frame_bytes_max)
@@ -321,7 +324,7 @@ class Stream:
                 break
             frame = self._decode(start + _LENGTH.size, end)
             start = end
-            if self._handle(frame):
+            if self._handle(frame, opening):
                 found.append(frame)
         del self._received[:start]
         return found
@@ -333,12 +336,17 @@ class Stream:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
             raise RemoteProtocolError(f"invalid frame: {problem}") from problem
 
-    def _handle(self, frame: AnyFrame) -> bool:
+    def _handle(self, frame: AnyFrame, opening: bool) -> bool:
         """Update the state. Returns whether the caller must handle the frame."""
-        opening = self.phase is StreamPhase.OPENING
-        welcome = _ALLOWED_FIRST[self._side] if opening else _ALLOWED[self._side]
-        if not isinstance(frame, welcome) or (opening and self.peer is not None):
+        welcome = _ALLOWED_FIRST[self._side] if opening else self._allowed
+        if type(frame) not in welcome or (opening and self.peer is not None):
             raise RemoteProtocolError(f"{type(frame).__name__} is out of place here")
+        if type(frame) is RpcNotice:
+            return True
+        if type(frame) is RpcRequest:
+            return self._handle_request(frame)
+        if isinstance(frame, ANSWERS):
+            return self._handle_end(frame.id, "an answer to request {}, which was never sent")
         if isinstance(frame, Hello):
             self._handle_hello(frame)
         elif isinstance(frame, Goodbye):
@@ -346,10 +354,6 @@ class Stream:
         elif isinstance(frame, RpcPing):
             self._send(Pong(frame.token))
             return False
-        elif isinstance(frame, RpcRequest):
-            return self._handle_request(frame)
-        elif isinstance(frame, RpcResponse | RpcFailure):
-            return self._handle_end(frame.id, "an answer to request {}, which was never sent")
         elif isinstance(frame, Cancel):
             return self._handle_end(frame.id, "request {} was cancelled but never sent")
         return True

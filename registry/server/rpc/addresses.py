@@ -36,7 +36,7 @@ class AddressBook:
 
     def address_of(self, server_id: str) -> str:
         """The address as "ip:port"; "" if the server is unknown."""
-        return next(iter(self.addresses_of(server_id)), "")
+        return self.connected_address(server_id) or next(iter(self.addresses_of(server_id)), "")
 
     def addresses_of(self, server_id: str) -> list[str]:
         """Possible addresses of the server, the most likely first."""

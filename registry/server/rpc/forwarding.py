@@ -44,6 +44,10 @@ MOVED_GRACE_S = 0.5
 #: lead. A change of leader ends the pause.
 RETRY_S = 0.05
 
+#: Most answers come within milliseconds, and a timer costs as much as the rest of a call. So the
+#: requests get their timers together, this long after the first of them, if they still wait.
+_TIMERS_AFTER_S = 0.1
+
 #: The hold time is shortened at random by up to this part, so that held requests end one by one.
 _JITTER = 1 / 16
 
@@ -99,6 +103,9 @@ class Forwarding:
         self._changed = asyncio.Event()
         #: Time limits of the requests that wait for another server, with the id of that server.
         self._waiting: dict[asyncio.Timeout, str] = {}
+        #: Those that have no timer yet, with their deadline.
+        self._untimed: dict[asyncio.Timeout, float] = {}
+        self._are_timers_due = False
 
     def leader_changed(self) -> None:
         """Consensus has found another leader, or has lost the leader."""
@@ -107,10 +114,11 @@ class Forwarding:
         leader = self.consensus.leader_id
         if not leader:
             return
+        self._start_timers()
         grace_ends = asyncio.get_running_loop().time() + MOVED_GRACE_S
         for waiting, server_id in self._waiting.items():
             when = waiting.when()
-            if server_id != leader and (when is None or when > grace_ends):
+            if server_id != leader and when is not None and when > grace_ends:
                 waiting.reschedule(grace_ends)
 
     async def to_leader(
@@ -131,7 +139,7 @@ class Forwarding:
         """
         forwarded = msgspec.structs.replace(call, hop=1)
         limit_s = self.hold_timeout_s + call.takes_s
-        hold = Hold(hold_s or self.hold_timeout_s, self._random, self.pool.no_leader)
+        hold: Hold | None = None  # created at the first wait
         refusal: Unavailable | None = None
         loop = asyncio.get_running_loop()
         while True:
@@ -141,7 +149,9 @@ class Forwarding:
                 if self.consensus.is_leader:
                     return await answer()
                 if address := self.address_of(leader):
-                    connection = await hold.spend(self.pool.connect(address))
+                    if (connection := self.pool.open_connection(address)) is None:
+                        hold = hold or self._hold(hold_s)
+                        connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
                     sent = forwarded.send(with_token(connection, token))
                     return await self._at(leader, sent, limit_s)
@@ -155,15 +165,31 @@ class Forwarding:
                     reason = str(problem) or f"no answer from the leader in {waited_s:.1f} s"
                     raise OutcomeUnknown(f"outcome unknown: {reason}") from problem
             pause_s = None if not leader else RETRY_S
+            hold = hold or self._hold(hold_s)
             try:
                 await hold.spend(changed.wait(), at_most_s=pause_s)
             except NoLeader as problem:
                 raise refusal or problem from None
 
+    def _hold(self, hold_s: float | None) -> Hold:
+        return Hold(hold_s or self.hold_timeout_s, self._random, self.pool.no_leader)
+
     async def _at(self, leader: str, answer: Awaitable[T], limit_s: float) -> T:
-        async with asyncio.timeout(limit_s) as waiting:
+        loop = asyncio.get_running_loop()
+        if not self._are_timers_due:
+            self._are_timers_due = True
+            loop.call_later(_TIMERS_AFTER_S, self._start_timers)
+        async with asyncio.Timeout(None) as waiting:
             self._waiting[waiting] = leader
+            self._untimed[waiting] = loop.time() + limit_s
             try:
                 return await answer
             finally:
                 del self._waiting[waiting]
+                self._untimed.pop(waiting, None)
+
+    def _start_timers(self) -> None:
+        self._are_timers_due = False
+        for waiting, deadline in self._untimed.items():
+            waiting.reschedule(deadline)
+        self._untimed.clear()

@@ -120,6 +120,21 @@ async def connection(address: str) -> AsyncIterator[Connection]:
     connection.close()
 
 
+async def test_concurrent_calls_and_their_answers_share_writes(
+    connection: Connection, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writes: list[bytes] = []
+    data_to_send = Stream.data_to_send
+
+    def recorded(stream: Stream) -> bytes:
+        writes.append(data_to_send(stream))
+        return writes[-1]
+
+    monkeypatch.setattr(Stream, "data_to_send", recorded)
+    await asyncio.gather(*(connection.call("echo", b"x") for _ in range(20)))
+    assert len([data for data in writes if data]) == 2
+
+
 async def test_each_call_gets_its_own_answer(connection: Connection) -> None:
     answers = await asyncio.gather(
         *(connection.call("echo", str(number).encode()) for number in range(100))

@@ -243,6 +243,11 @@ async def test_requests_at_a_vanished_leader_end_when_another_leads(
         reading = group.create_task(value_of(follower, b"a"))
         writing = group.create_task(outcome(follower.server.write(KvSet(key=b"b", value=b""))))
         await until(lambda: asked == 2)
+        follower.server.forwarding.hold_timeout_s = 0.01
+        for _ in range(2):  # without a new leader, each request ends at its time limit
+            with pytest.raises(OutcomeUnknown, match="no answer from the leader"):
+                await follower.server.write(KvSet(key=b"c", value=b""))
+        follower.server.forwarding.hold_timeout_s = HOLD_S
         await leader.driver.transfer()
         assert await reading is None
         assert isinstance(await writing, OutcomeUnknown)
