@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from registry.config.reload_plan import ReloadReport
     from registry.config.values import AgentConfig
     from registry.plugins import Plugins
+    from registry.server.reading.answer_source import AnswerSource
 
 
 T = TypeVar("T")
@@ -175,6 +176,8 @@ class AgentFacade:
     tokens: AgentTokens = field(default_factory=AgentTokens)
     #: None while access control is off.
     resolver: RightsSource | None = None
+    #: None on a client agent, which has no state to keep answers from.
+    answer_source: AnswerSource | None = None
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
     _bound: dict[str, AgentFacade] = field(init=False, default_factory=dict, repr=False)

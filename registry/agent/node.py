@@ -48,6 +48,7 @@ from registry.plugins.lifecycle import Lifecycle
 from registry.private_files import make_private_directory
 from registry.raft.shell.disk import stored_identity
 from registry.server.change_feed import RowView
+from registry.server.reading.answer_source import AnswerSource
 from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
 from registry.tasks import task_group
@@ -250,6 +251,7 @@ class AgentNode:
             log_tap=self._tap,
             datacenters=role.datacenters,
             tokens=self.tokens,
+            answer_source=AnswerSource(role.server) if isinstance(role, ServerRole) else None,
         )
         if config.acl.enabled:
             from registry.agent.access.resolver import TokenResolver  # late: keeps the start short

@@ -40,15 +40,18 @@ from registry.http.operations import (
 )
 from registry.http.operations import HttpError as HttpError
 from registry.http.shared_reads import SharedReads
-from registry.state.base import ReadOptions, ReadResult
+from registry.state.base import Query, ReadOptions, ReadResult
 
 if TYPE_CHECKING:
     from registry.http.caching import CachedReads
+    from registry.http.kept.answers import KeptAnswers
 
 T = TypeVar("T")
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
+
+LAST_CONTACT = "X-Consul-Lastcontact"
 
 encode_json = msgspec.json.Encoder().encode
 
@@ -60,14 +63,17 @@ class Parameters:
     stored, sent and shown. `get_bytes` returns the original bytes.
     """
 
-    __slots__ = ("_first", "_values")
+    __slots__ = ("_first", "_values", "names", "unblocked")
 
-    def __init__(self, pairs: list[tuple[str, bytes]]) -> None:
+    def __init__(self, pairs: list[tuple[str, bytes]], unblocked: bytes = b"") -> None:
+        #: The query string as it was sent, but without `index` and `wait`.
+        self.unblocked = unblocked
         self._first: dict[str, bytes] = {}
         self._values: dict[str, list[str]] = {}
         for name, value in pairs:
             self._first.setdefault(name, value)
             self._values.setdefault(name, []).append(value.decode("utf-8", "replace"))
+        self.names = self._values.keys()
 
     def __contains__(self, name: str) -> bool:
         return name in self._values
@@ -100,12 +106,14 @@ def parse_query(raw: bytes) -> Parameters:
         return NO_PARAMETERS
     if b"%" in raw and _BAD_ESCAPE.search(raw):
         raise ValueError("invalid URL escape in the query string")
-    pairs = []
+    pairs, unblocked = [], []
     for part in raw.replace(b";", b"&").split(b"&"):
         if part:
             name, _, value = part.partition(b"=")
             pairs.append((_unescaped(name).decode("utf-8", "replace"), _unescaped(value)))
-    return Parameters(pairs)
+            if name not in (b"index", b"wait"):
+                unblocked.append(part)
+    return Parameters(pairs, b"&".join(unblocked))
 
 
 def _unescaped(raw: bytes) -> bytes:
@@ -137,11 +145,29 @@ class ApiRequest(msgspec.Struct, frozen=True):
     shared: SharedReads = msgspec.field(default_factory=SharedReads)
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
+    kept: KeptAnswers | None = None
+    #: The bytes of the request, if the same bytes may later get its answer without parsing.
+    packet: bytes = b""
 
     @property
     def token(self) -> str:
         """The token that the client sent, else the agent's default token, else ""."""
         return self.agent.token
+
+    async def answer(
+        self, query: Query, render: Render, *, takes_pages: bool = False
+    ) -> ApiResponse:
+        """Run a query with the read options, and return the response that `render` makes of it.
+
+        The response may be kept and sent to other clients, so return it unchanged. It must depend
+        only on the result, the path, the query string and the agent's configuration.
+        """
+        options = self.options
+        if takes_pages:
+            options = msgspec.structs.replace(options, takes_pages=True)
+        if self.kept is None:
+            return await render(await self.agent.read(query, options))
+        return await self.kept.answer(self, query, options, render)
 
     async def body(self, limit: int | None = None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 if it is over `limit` bytes."""
@@ -175,6 +201,11 @@ class ApiResponse:
     is_endless: bool = False
     #: Whether `body` is a file, which is compressed more thoroughly.
     is_file: bool = False
+    #: The status line and the encoded headers. `pipeline` sets it when the response is finished.
+    head: bytes = b""
+
+
+Render = Callable[[ReadResult], Awaitable[ApiResponse]]
 
 
 class ReadResponse(ApiResponse, Generic[T]):
@@ -205,7 +236,7 @@ def index_headers(meta: ReadResult) -> list[tuple[str, str]]:
     return [
         ("X-Consul-Index", str(meta.index or 1)),
         ("X-Consul-Knownleader", "true" if meta.known_leader else "false"),
-        ("X-Consul-Lastcontact", str(meta.last_contact_ms)),
+        (LAST_CONTACT, str(meta.last_contact_ms)),
     ]
 
 

@@ -1,4 +1,4 @@
-"""Formats the body of a response as the client asks: escaped, indented and compressed."""
+"""Gives a response its final bytes: the head, and the body escaped, indented and compressed."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import re
 import zlib
 from collections import deque
 from collections.abc import Iterator
-from functools import partial
+from functools import lru_cache, partial
+from http import HTTPStatus
+from itertools import starmap
 
 import msgspec
 
@@ -28,6 +30,32 @@ _GZIP_FORMAT = 31  # zlib's `wbits`
 
 _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
 
+#: Shorter bodies leave in one write, even if they were made in pieces.
+_JOINED_BYTES_MAX = 256 * 1024
+
+_PHRASES = {status.value: status.phrase for status in HTTPStatus}
+STATUS_LINES = {
+    status: f"HTTP/1.1 {status} {_PHRASES.get(status, '')}".encode() for status in range(100, 600)
+}
+
+
+def encode_head(response: ApiResponse) -> bytes:
+    """Return the status line and the headers with `Content-Length`, without the empty line."""
+    head = STATUS_LINES[response.status] + b"".join(starmap(_header_line, response.headers))
+    if response.stream is not None or response.status == 304:  # 304 stands for an omitted body
+        return head + b"\r\n"
+    size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
+    return b"%b\r\nContent-Length: %d\r\n" % (head, size)
+
+
+@lru_cache(maxsize=32, typed=True)  # most headers are the same in all responses
+def _header_line(name: str, value: str) -> bytes:
+    """Encode a header after a line break. Line breaks in its value become spaces."""
+    text = str(value)
+    if "\n" in text or "\r" in text:
+        text = " ".join(text.split())
+    return b"\r\n%b: %b" % (name.encode("ascii"), text.encode("utf-8", "surrogateescape"))
+
 
 async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
     """Give the response its final body, and the headers that describe the encoding."""
@@ -37,6 +65,8 @@ async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str 
         response.pieces = await in_background(
             lambda pace: deque(_compressed(pace, text) if gzip else pace.through(text))
         )
+        if sum(map(len, response.pieces)) <= _JOINED_BYTES_MAX:
+            response.body, response.pieces = b"".join(response.pieces), None
     elif body := response.body:
         if response.is_json:
             body = _format_json(body, pretty) + (b"\n" if pretty else b"")
@@ -58,6 +88,7 @@ def _format_json(body: bytes, pretty: bool) -> bytes:
     return msgspec.json.format(body, indent=4) if pretty else body
 
 
+@lru_cache(maxsize=8)
 def accepts_gzip(header: str) -> bool:
     """Whether `Accept-Encoding` lists gzip with a weight above 0. `*` does not count (observed)."""
     for part in header.lower().split(","):

@@ -107,7 +107,7 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
 
     def is_in(self, request: ApiRequest) -> bool:
         """Whether the query string has the parameter, even without a value."""
-        return self.name in request.query
+        return self.name in request.query.names
 
     def text_of(self, request: ApiRequest) -> str:
         if self.place == "query":
@@ -132,7 +132,7 @@ class QueryFlag(Parameter, frozen=True):
     schema: Schema = msgspec.field(default_factory=lambda: PRESENT)
 
     def of(self, request: ApiRequest) -> bool:
-        return self.name in request.query
+        return self.name in request.query.names
 
 
 class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
@@ -147,7 +147,7 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
     def of(self, request: ApiRequest) -> T | None:
         """Return the value, or None if it is missing."""
         query = request.query
-        if self.name in query and ((text := query.get(self.name)) or self.parses_empty):
+        if self.name in query.names and ((text := query.get(self.name)) or self.parses_empty):
             try:
                 return self.parse(text)
             except ValueError as problem:

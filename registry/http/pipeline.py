@@ -1,8 +1,8 @@
 """The request pipeline: rules that apply to every request before its handler and to every response.
 
-`RequestPipeline` is the ASGI application of the API. It applies the rules of compatibility.md,
-section 1.1, in the order that clients can observe: unprintable paths, redirects, unknown paths,
-invalid query strings, blocked endpoints, OPTIONS, methods, restricted writers, then the handler.
+`RequestPipeline` applies the rules of compatibility.md, section 1.1, in the order that clients can
+observe: unprintable paths, redirects, unknown paths, invalid query strings, blocked endpoints,
+OPTIONS, methods, restricted writers, then the handler.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import re
 import time
 from collections.abc import AsyncIterator, Mapping
 from functools import cache
-from html import escape
 from typing import Any
 from urllib.parse import unquote
 
 import msgspec
-from starlette.types import Receive, Scope, Send
+from starlette.types import Receive
 
 from registry.agent.facade import AgentFacade
+from registry.agent.telemetry.metrics import Metrics
 from registry.errors import PermissionDenied
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
@@ -36,7 +36,8 @@ from registry.http.api import (
 )
 from registry.http.caching import AnswerCache
 from registry.http.errors import to_response
-from registry.http.formatting import format_body
+from registry.http.formatting import encode_head, format_body
+from registry.http.kept.answers import KeptAnswers
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
@@ -76,10 +77,16 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     headers: Mapping[str, str]  # names in lower case
     receive: Receive
     client: tuple[str, int] = ("", 0)
+    #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
+    body: bytes | None = None
+    #: The bytes of the request, if it arrived alone in one packet.
+    packet: bytes = b""
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
         limit = BODY_BYTES_MAX if limit is None else limit
+        if self.body is not None and len(self.body) <= limit:
+            return self.body
         body, more = await self._next_part(0, limit)
         if more:
             body += b"".join([part async for part in self.body_parts(limit, len(body))])
@@ -96,7 +103,10 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     async def _next_part(self, read_bytes: int, limit: int) -> tuple[bytes, bool]:
         """Return a part, and whether more follow. Read nothing of a body declared too large."""
         size = int(self.headers.get("content-length") or 0)
-        if size <= limit:
+        if self.body is not None:
+            if (size := len(self.body)) <= limit:
+                return self.body, False
+        elif size <= limit:
             message = await self.receive()
             if message["type"] == "http.disconnect":
                 raise HttpError(400, "The client disconnected before it had sent the whole body")
@@ -113,17 +123,23 @@ class IncomingRequest(msgspec.Struct, frozen=True):
 class RequestPipeline:
     """The request pipeline of one agent."""
 
+    #: Whether `answer` must see each request, so that none is answered before parsing.
+    sees_each_request = False
+
     def __init__(
         self, agent: AgentFacade, router: Router, middleware: PluginMiddleware | None = None
     ) -> None:
         self.agent = agent
-        self.install(router, middleware)
+        self._kept: KeptAnswers | None = None
         self.cache = AnswerCache()
         self._shared = SharedReads()
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
-        self._timer = cache(lambda *route: self.agent.metrics.timer(_metric_name(*route)))
+        self._timer = cache(lambda *route: self.agent.metrics.timer(_metric_name(*route)).add)
+        self.install(router, middleware)
         self.configure(agent)
+        agent.tokens.listeners.append(self._renew_kept)
+        agent.metrics.collectors.append(self._set_gauges)
 
     def install(self, router: Router, middleware: PluginMiddleware | None = None) -> None:
         """Use this router and these plugins from the next request on."""
@@ -132,6 +148,7 @@ class RequestPipeline:
         plugins = self.agent.plugins
         #: Version of the plugins' contributions in use.
         self.plugin_generation = plugins.generation if plugins is not None else 0
+        self._renew_kept()
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply the agent's configuration. Called again after a reload."""
@@ -149,6 +166,21 @@ class RequestPipeline:
         self._extra_headers = list(config.http_config.response_headers.items())
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
+        self._renew_kept()
+
+    def _renew_kept(self) -> None:
+        """Drop the kept answers: they depend on the settings, the plugins and the default token."""
+        if self._kept is not None:
+            self._kept.close()
+        config, self._kept = self.agent.config, None
+        # A rate limit counts each read at the backend.
+        if config.performance.kept_answers_mb and config.limits.rpc_rate < 0:
+            finish = self._finish if self._middleware is None else None
+            self._kept = KeptAnswers(self.agent, finish, self._timer)
+
+    def _set_gauges(self, metrics: Metrics) -> None:
+        if self._kept is not None:
+            self._kept.set_gauges(metrics)
 
     async def open(self) -> None:
         """Called before the first request. A subclass opens its files, or raises `ConfigError`."""
@@ -156,38 +188,11 @@ class RequestPipeline:
     async def close(self) -> None:
         """Called after the last request."""
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        headers = {
-            name.decode(): value.decode("utf-8", "surrogateescape")
-            for name, value in scope["headers"]
-        }
-        method, path, query = scope["method"], scope["raw_path"], scope["query_string"]
-        incoming = IncomingRequest(method, path, query, headers, receive, scope["client"])
-        response = await self.answer(incoming)
-        head = _encode_headers(response)
-        await send({"type": "http.response.start", "status": response.status, "headers": head})
-        while response.pieces:
-            await _send_part(send, response.pieces.popleft())
-        if response.stream is not None:
-            await self._send_stream(send, response.stream, response.is_endless)
-            response.body = b""
-        await send({"type": "http.response.body", "body": response.body})
-
-    async def _send_stream(self, send: Send, parts: AsyncIterator[bytes], is_endless: bool) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        if is_endless:
-            self.endless.add(task)
-        try:
-            await _send_part(send, b"")  # sends the head at once
-            async for part in parts:
-                await _send_part(send, part)
-        except asyncio.CancelledError:
-            # This is the normal end of an endless stream, so a client still gets the final chunk.
-            if not is_endless:
-                raise
-        finally:
-            self.endless.discard(task)
+    def repeat(self, packet: bytes) -> ApiResponse | None:
+        """Return the kept response to a request with these bytes, or None if it needs `answer`."""
+        if self._kept is None or logger.isEnabledFor(logging.DEBUG):
+            return None
+        return self._kept.repeat(packet)
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
         """Return the finished response. Errors of handlers become responses, too."""
@@ -205,13 +210,22 @@ class RequestPipeline:
         elif (match := self.router.find(path)) is None:
             response = ApiResponse(404)
         else:
-            response = await self._serve(incoming, path, match)
+            return await self._serve(incoming, path, match)
+        return self._with_head(response)
+
+    async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
+        pretty = self._pretty_always or PRETTY.name in request.query.names
+        await format_body(response, pretty, request.headers.get("accept-encoding"))
+        self._with_head(response)
+
+    def _with_head(self, response: ApiResponse) -> ApiResponse:
         headers = response.headers
         if response.content_type:
             headers.append(("Content-Type", response.content_type))
         if self._extra_headers:
             given = {name.lower() for name, _ in headers}
             headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
+        response.head = encode_head(response)
         return response
 
     async def _serve(self, incoming: IncomingRequest, path: str, match: Match) -> ApiResponse:
@@ -221,10 +235,13 @@ class RequestPipeline:
         except ValueError as problem:
             client = format_address(incoming.client)
             logger.error("Failed to decode query: from=%s error=%s", client, problem)
-            return ApiResponse(500, headers=[("Vary", "Accept-Encoding")])
+            return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
         agent = self.agent
         if self._has_acl:
             agent = agent.acting_as(sent_token(query, incoming.headers) or agent.tokens.default)
+        hosts, headers = self._allowed_hosts, incoming.headers
+        is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
+        is_seen = is_foreign or self._middleware is not None or self.sees_each_request
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
@@ -237,10 +254,11 @@ class RequestPipeline:
             client=incoming.client,
             pattern=match.endpoint.pattern,
             shared=self._shared,
+            kept=self._kept,
+            packet=b"" if is_seen else incoming.packet,
         )
-        hosts, headers = self._allowed_hosts, incoming.headers
         try:
-            if hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers):
+            if is_foreign:
                 await hosts.validate(incoming.method, headers, incoming.client[0])
             if incoming.method == "POST":
                 hosts.validate_post(headers)
@@ -255,12 +273,12 @@ class RequestPipeline:
         except Exception as problem:  # every error gets a response
             response = _error_response(request, incoming, problem)
         took_ns = time.perf_counter_ns() - started
-        self._timer(request.method, request.pattern).add(took_ns / 1_000_000)
+        self._timer(request.method, request.pattern)(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
             latency = format_duration(took_ns)
             logger.debug("Request finished: %s latency=%s", _described(request, incoming), latency)
-        pretty = self._pretty_always or PRETTY.name in query
-        await format_body(response, pretty, headers.get("accept-encoding"))
+        if not response.head:
+            await self._finish(request, response)
         return response
 
     async def _handle_safely(
@@ -324,6 +342,8 @@ def redirection(method: str, target: str) -> ApiResponse:
     if method in ("GET", "HEAD"):
         response.content_type = HTML_TYPE
     if method == "GET":
+        from html import escape  # late: its tables are large
+
         response.body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n'.encode()
     return response
 
@@ -357,21 +377,3 @@ def _quoted(text: str) -> str:
     if not text or any(letter in text for letter in ' ="\n'):
         return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
     return text
-
-
-def _encode_headers(response: ApiResponse) -> list[tuple[bytes, bytes]]:
-    """Encode the headers and add `Content-Length`. Line breaks in values become spaces."""
-    encoded = []
-    for name, value in response.headers:
-        text = str(value)
-        if "\n" in text or "\r" in text:
-            text = " ".join(text.split())
-        encoded.append((name.encode("ascii"), text.encode("utf-8", "surrogateescape")))
-    if response.stream is None and response.status != 304:  # 304 stands for an omitted body
-        size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
-        encoded.append((b"Content-Length", b"%d" % size))
-    return encoded
-
-
-async def _send_part(send: Send, part: bytes) -> None:
-    await send({"type": "http.response.body", "body": part, "more_body": True})

@@ -95,7 +95,7 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
             yield part
 
     agent = cast("AgentFacade", PluginAgent(request.agent, loop))
-    return replace(request, agent=agent, read_body=read_body, read_parts=read_parts)
+    return replace(request, agent=agent, read_body=read_body, read_parts=read_parts, kept=None)
 
 
 async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:

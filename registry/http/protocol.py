@@ -1,10 +1,10 @@
 """HTTP/1.1 on one connection, and the limits that keep a client from holding up the server.
 
-    transport -> httptools -> queue of `_Exchange` -> ASGI application -> transport
+    transport -> httptools -> queue of `_Exchange` -> `RequestPipeline` -> transport
 
 httptools parses requests as they arrive, and each one joins the queue with its head. The first in
-the queue runs the application in a task. The others wait, so responses leave in the order of their
-requests.
+the queue runs the pipeline in a task. The others wait, so responses leave in the order of their
+requests. A packet with a kept answer skips all that (`registry.http.kept`).
 
 uvicorn's own protocol class does not fit this API. It writes header names in lower case, drops the
 body of a request that offers an upgrade, and lets a blocking query outlive its client.
@@ -17,18 +17,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import Counter, deque
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
-from http.client import responses
+from functools import lru_cache, partial
 from typing import Any
 
 import httptools
 import msgspec
 import uvicorn
-from starlette.responses import PlainTextResponse
-from starlette.types import Message, Scope
+from starlette.types import Message
+
+from registry.http.api import TEXT_TYPE, ApiResponse
+from registry.http.formatting import STATUS_LINES, encode_head
+from registry.http.pipeline import IncomingRequest, RequestPipeline
 
 logger = logging.getLogger("registry.http")
 
@@ -52,11 +56,11 @@ LINGER_S = 1.0
 
 _HEAD_TOO_LARGE = "431 Request Header Fields Too Large"
 
-_ASGI = {"version": "3.0", "spec_version": "2.3"}
+#: Longer packets are not looked up in the kept answers. A browser's request has about 700 bytes.
+_PACKET_BYTES_MAX = 2048
 
-_STATUS_LINES = {
-    status: f"HTTP/1.1 {status} {responses.get(status, '')}".encode() for status in range(100, 600)
-}
+#: A longer body is written beside its head instead of being copied behind it.
+_COPIED_BYTES_MAX = 8192
 
 
 @dataclass(slots=True)
@@ -100,49 +104,18 @@ class ConnectionLimit:
 class _Exchange(msgspec.Struct):
     """One request and its response."""
 
-    scope: Scope
+    method: str
+    target: bytes
+    version: str
+    headers: dict[str, str]
     keep_alive: bool
     expects_continue: bool
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
-    head: bytes | None = None  # of the response: None until it starts, b"" once it is written
-    is_chunked: bool = False
-    unsent_bytes: int | None = None  # the rest of the response's Content-Length, if it has one
+    packet: bytes = b""  # see `IncomingRequest`
+    has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
-
-    def start_response(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
-        """Make the head, which leaves in one packet with the first part of the body."""
-        lines = [_STATUS_LINES[status], *map(b": ".join, headers)]
-        for name, value in reversed(headers):
-            if name.lower() == b"content-length":
-                self.unsent_bytes = int(value)
-                break
-        if not self.keep_alive:
-            lines.append(b"Connection: close")
-        if status == 304 or self.scope["method"] == "HEAD":
-            self.unsent_bytes = 0
-        # HTTP/1.0 has no chunks: a stream ends with the connection.
-        if self.unsent_bytes is None and self.scope["http_version"] != "1.0":
-            self.is_chunked = True
-            lines.append(b"Transfer-Encoding: chunked")
-        self.head = b"\r\n".join(lines) + b"\r\n\r\n"
-
-    def encode_part(self, part: bytes, is_last: bool) -> bytes:
-        """Return what to write for a part of the response's body."""
-        assert self.head is not None, "the response has started"
-        if self.scope["method"] == "HEAD":
-            part = b""
-        elif self.is_chunked:
-            chunk = b"%x\r\n%b\r\n" % (len(part), part) if part else b""
-            part = chunk + b"0\r\n\r\n" if is_last else chunk
-        elif self.unsent_bytes is not None:
-            self.unsent_bytes -= len(part)
-            if self.unsent_bytes < 0 or (is_last and self.unsent_bytes):
-                raise RuntimeError("the response's body does not match its Content-Length")
-        head, self.head = self.head, b""
-        self.is_answered = is_last
-        return head + part
 
 
 class ApiProtocol(asyncio.Protocol):
@@ -159,12 +132,14 @@ class ApiProtocol(asyncio.Protocol):
         **_: Any,
     ) -> None:
         self._limit, self._deadlines = limit, deadlines
-        self._app, self._server = config.loaded_app, server_state
+        self._pipeline: RequestPipeline = config.loaded_app
+        self._server = server_state
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
         # The head that is being parsed.
         self._url = b""
-        self._headers: list[tuple[bytes, bytes]] = []
+        self._headers: list[tuple[str, str]] = []
+        self._is_parsing = False
         self._head_bytes = 0
         self._expects_continue = False
         #: The request whose body is being parsed.
@@ -208,6 +183,17 @@ class ApiProtocol(asyncio.Protocol):
         del self._parser  # it refers back to this object
 
     def data_received(self, data: bytes) -> None:
+        is_alone = (
+            not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
+            and self._farewell is None
+            and len(data) <= _PACKET_BYTES_MAX
+            and data[:4] == b"GET "
+        )
+        if is_alone and (response := self._pipeline.repeat(data)) is not None:
+            self._write(response.head, response.body)
+            self.deadline_s = self._loop.time() + self._deadlines.idle_s
+            self._url = b"/"  # the next head is not the first
+            return
         self._head_bytes += len(data)  # the end of a head and each part of a body reset it
         if self._head_bytes > HEADER_BYTES_MAX:
             self._reject(431, _HEAD_TOO_LARGE)
@@ -217,6 +203,8 @@ class ApiProtocol(asyncio.Protocol):
             self._reject(400, "400 Bad Request")
         if len(self._headers) > HEADERS_MAX:
             self._reject(431, _HEAD_TOO_LARGE)
+        if is_alone and len(self._queue) == 1 and not self._is_parsing and self._farewell is None:
+            self._queue[0].packet = data
         self._regulate_reading()
 
     def pause_writing(self) -> None:
@@ -247,7 +235,8 @@ class ApiProtocol(asyncio.Protocol):
         """
         method, version = self._parser.get_method(), self._parser.get_http_version().encode()
         lines = [b"%s %s HTTP/%s" % (method, self._url, version)]
-        lines += [b"%s: %s" % header for header in self._headers if header[0] != b"upgrade"]
+        headers = (f"{name}: {value}" for name, value in self._headers if name != "upgrade")
+        lines += [header.encode("utf-8", "surrogateescape") for header in headers]
         self._parser = httptools.HttpRequestParser(self)
         self._parser.feed_data(b"\r\n".join(lines) + b"\r\n\r\n")
 
@@ -255,6 +244,7 @@ class ApiProtocol(asyncio.Protocol):
         if self._url and self._farewell is None:  # the first head counts from `connection_made`
             self.deadline_s = self._loop.time() + self._deadlines.head_s
         self._url, self._headers, self._expects_continue = b"", [], False
+        self._is_parsing = True
 
     def on_url(self, url: bytes) -> None:
         self._url += url
@@ -267,7 +257,7 @@ class ApiProtocol(asyncio.Protocol):
             value = value.lstrip(b"0") or b"0"  # `int` rejects thousands of digits
         elif name == b"expect" and value.lower() == b"100-continue":
             self._expects_continue = True
-        self._headers.append((name, value))
+        self._headers.append((name.decode(), value.decode("utf-8", "surrogateescape")))
 
     def on_headers_complete(self) -> None:
         if len(self._headers) > HEADERS_MAX:
@@ -282,20 +272,10 @@ class ApiProtocol(asyncio.Protocol):
         method, version = parser.get_method().decode(), parser.get_http_version()
         if self._farewell is not None or (parser.should_upgrade() and method != "CONNECT"):
             return
-        path, query = _split_target(self._url)
-        scope = {
-            "type": "http",
-            "asgi": _ASGI,
-            "http_version": version,
-            "client": self._client,
-            "method": method,
-            "path": path.decode("latin-1"),
-            "raw_path": path,
-            "query_string": query,
-            "headers": self._headers,
-        }
         keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
-        self._receiving = _Exchange(scope, keep_alive, self._expects_continue)
+        self._receiving = _Exchange(
+            method, self._url, version, dict(self._headers), keep_alive, self._expects_continue
+        )
         self._queue.append(self._receiving)
         self._head_bytes = 0
         self.deadline_s = self._loop.time() + self._deadlines.body_s
@@ -317,7 +297,7 @@ class ApiProtocol(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         exchange, self._receiving = self._receiving, None
-        self._head_bytes = 0
+        self._head_bytes, self._is_parsing = 0, False
         if exchange is not None and self._queue:
             self.deadline_s = 0.0  # a handler may take any time
             self._progress.set()
@@ -346,15 +326,37 @@ class ApiProtocol(asyncio.Protocol):
             self.deadline_s = self._loop.time() + self._deadlines.idle_s
 
     async def _answer(self, exchange: _Exchange) -> None:
+        path, query = _split_target(exchange.target)
+        is_whole = exchange is not self._receiving and not exchange.expects_continue
+        body = (self._take_body(exchange) if exchange.unread else b"") if is_whole else None
         receive = partial(self._receive, exchange)
+        incoming = IncomingRequest(
+            exchange.method,
+            path,
+            query,
+            exchange.headers,
+            receive,
+            self._client,
+            body,
+            exchange.packet,
+        )
         try:
-            await self._app(exchange.scope, receive, self._send)
+            response = await self._pipeline.answer(incoming)
+            if response.stream is not None:
+                await self._send_stream(exchange, response, response.stream)
+            else:
+                await self._send(exchange, response.body, response.head)
+                for piece in response.pieces or ():
+                    await self._send(exchange, piece)
+            exchange.is_answered = True
         except Exception:
-            logger.exception("Request failed: path=%s", exchange.scope["path"])
+            logger.exception("Request failed: path=%s", path.decode("latin-1"))
             exchange.keep_alive = False
-            if exchange.head is None:
-                failure = PlainTextResponse("Internal Server Error", 500)
-                await failure(exchange.scope, receive, self._send)
+            if not exchange.has_started:
+                failure = ApiResponse(
+                    500, b"Internal Server Error", "", [("Content-Type", TEXT_TYPE)]
+                )
+                await self._send(exchange, failure.body, encode_head(failure))
         finally:
             if self._queue:  # otherwise the request was abandoned
                 self._finish(self._queue.popleft())
@@ -381,9 +383,9 @@ class ApiProtocol(asyncio.Protocol):
         After the last part it returns empty ones: a disconnect cancels the application instead.
         """
         while self._queue and not exchange.is_answered and not self.transport.is_closing():
-            if exchange.expects_continue and exchange.head is None:
+            if exchange.expects_continue and not exchange.has_started:
                 exchange.expects_continue = False
-                self.transport.write(_STATUS_LINES[100] + b"\r\n\r\n")
+                self.transport.write(STATUS_LINES[100] + b"\r\n\r\n")
             more = exchange is self._receiving
             if exchange.unread or not more:
                 body = self._take_body(exchange)
@@ -398,18 +400,55 @@ class ApiProtocol(asyncio.Protocol):
         self._regulate_reading()
         return body
 
-    async def _send(self, message: Message) -> None:
+    async def _send(self, exchange: _Exchange, part: bytes, head: bytes = b"") -> None:
+        """Write a part of the body when the send buffer has room. The first comes with the head."""
         while self._writing_paused and self._queue:
             await self._wait_for_progress()
         if not self._queue or self.transport.is_closing():
             return
-        exchange = self._queue[0]
-        if message["type"] == "http.response.start":
-            headers = self._server.default_headers + message["headers"]
-            exchange.start_response(message["status"], headers)
+        if exchange.method == "HEAD":
+            part = b""
+        if head:
+            exchange.has_started = True
+            self._write(head if exchange.keep_alive else head + b"Connection: close\r\n", part)
         else:
-            is_last = not message.get("more_body")
-            self.transport.write(exchange.encode_part(message["body"], is_last))
+            self.transport.write(part)
+
+    def _write(self, head: bytes, body: bytes) -> None:
+        head += _end_of_head(time.time() // 1)
+        if len(body) > _COPIED_BYTES_MAX:
+            self.transport.writelines((head, body))
+        else:
+            self.transport.write(head + body)
+
+    async def _send_stream(
+        self, exchange: _Exchange, response: ApiResponse, parts: AsyncIterator[bytes]
+    ) -> None:
+        """Send chunks. HTTP/1.0 has none: its stream ends with the connection."""
+        task, head = self._task, response.head
+        if task is None:
+            return  # the client has disconnected
+        if b"\ncontent-length:" in head.lower():
+            exchange.keep_alive = is_chunked = False  # a plugin's length may be wrong
+        elif is_chunked := exchange.version != "1.0" and exchange.method != "HEAD":
+            head += b"Transfer-Encoding: chunked\r\n"
+        if response.is_endless:
+            self._pipeline.endless.add(task)
+        try:
+            await self._send(exchange, b"", head)
+            async for part in parts:
+                is_framed = is_chunked and part
+                await self._send(
+                    exchange, b"%x\r\n%b\r\n" % (len(part), part) if is_framed else part
+                )
+        except asyncio.CancelledError:
+            # This is the normal end of an endless stream, so a client still gets the final chunk.
+            if not response.is_endless:
+                raise
+        finally:
+            self._pipeline.endless.discard(task)
+        if is_chunked:
+            await self._send(exchange, b"0\r\n\r\n")
 
     async def _wait_for_progress(self) -> None:
         self._progress.clear()
@@ -448,11 +487,11 @@ class ApiProtocol(asyncio.Protocol):
             f"\r\nContent-Type: text/plain; charset=utf-8\r\n{headers}"
             f"Content-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}"
         )
-        self._farewell = _STATUS_LINES[status] + response.encode()
+        self._farewell = STATUS_LINES[status] + response.encode()
         broken, self._receiving = self._receiving, None
         if broken is not None and self._queue:
             self._queue.pop()
-        if broken is not None and broken.head is not None:
+        if broken is not None and broken.has_started:
             self._farewell = b""  # a request gets only one response
         self.deadline_s = 0.0
         if not self._queue:
@@ -482,6 +521,13 @@ class ApiProtocol(asyncio.Protocol):
             self._task.add_done_callback(self._server.tasks.discard)
             self._task.cancel()
             self._task = None
+
+
+@lru_cache(maxsize=1)
+def _end_of_head(now_s: float) -> bytes:
+    """Return the `Date` header and the empty line."""
+    weekday, month, day, clock, year = time.asctime(time.gmtime(now_s)).split()  # always English
+    return f"Date: {weekday}, {day:0>2} {month} {year} {clock} GMT\r\n\r\n".encode()
 
 
 def _split_target(target: bytes) -> tuple[bytes, bytes]:

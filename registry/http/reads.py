@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -80,7 +81,32 @@ async def answer(
 
     `kind` is the type of the shown items, or None if the listing does not support filters.
     """
-    meta, fits = await ask_filtered(request, query, kind, takes_pages=True)
+    fits = await _valid_filter(request, kind)
+    render = partial(_listed, request, query, show, fits)
+    return await shared_answer(request, query, render, takes_pages=True)
+
+
+async def shared_answer(
+    request: ApiRequest,
+    query: Query,
+    render: Callable[[ReadResult], Awaitable[ReadResponse[T]]],
+    *,
+    takes_pages: bool = False,
+) -> ReadResponse[T]:
+    """Like `ApiRequest.answer`, with the errors of `ask`."""
+    try:
+        return cast("ReadResponse[T]", await request.answer(query, render, takes_pages=takes_pages))
+    except NoPath as problem:
+        raise refused_read(NO_PATH.error()) from problem
+
+
+async def _listed(
+    request: ApiRequest,
+    query: Query,
+    show: Callable[[Any], T],
+    fits: Predicate | None,
+    meta: ReadResult,
+) -> ReadResponse[list[T]]:
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))
     response = read_response(request, query, meta, list[T]())
@@ -98,11 +124,15 @@ async def ask_filtered(
     filter before reading or blocking. `kind` is the type of the shown items, or None if the
     listing does not support filters.
     """
+    fits = await _valid_filter(request, kind)
+    return await ask(request, query, takes_pages=takes_pages), fits
+
+
+async def _valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
     try:
-        fits = await filter_of(request, kind) if kind else None
+        return await filter_of(request, kind) if kind else None
     except HttpError as problem:
         raise refused_read(problem) from None
-    return await ask(request, query, takes_pages=takes_pages), fits
 
 
 async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:

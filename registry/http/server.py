@@ -13,7 +13,6 @@ import logging
 import os
 import socket
 import ssl
-from email.utils import formatdate
 from functools import partial
 from typing import Any
 
@@ -200,9 +199,8 @@ class HttpServer:
         await self.request_pipeline.close()
 
     def _sweep(self) -> None:
-        """Close expired connections and update the Date header. Repeat every `sweep_s`."""
+        """Close expired connections. Repeat every `sweep_s`."""
         loop = asyncio.get_running_loop()
-        self.state.default_headers = [(b"Date", formatdate(usegmt=True).encode())]
         now = loop.time()
         for connection in list(self.state.connections):
             connection.close_if_expired(now)  # type: ignore[union-attr]
@@ -219,7 +217,9 @@ def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
 
 def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
     config = uvicorn.Config(
-        pipeline,
+        lambda: pipeline,  # only `protocol` calls it
+        factory=True,
+        interface="asgi3",
         http=protocol,
         ws="none",
         lifespan="off",

@@ -45,6 +45,16 @@ class SharedReads:
 
         return await self._share(kind, begin)
 
+    def together(self, kind: Hashable, read: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """Like `get`, but for the clients of one turn only. It never waits for an earlier read."""
+
+        async def begin() -> T:
+            await asyncio.sleep(0)
+            del self._joined[kind]
+            return await read()
+
+        return self._share(kind, begin)
+
     async def _share(self, kind: Hashable, read: Callable[[], Awaitable[T]]) -> T:
         loop = asyncio.get_running_loop()
         while (joined := self._joined.get(kind)) is not None:

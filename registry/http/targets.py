@@ -65,7 +65,7 @@ _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
     "x-consul-namespace": ("X-Consul-Namespace", NO_NAMESPACES),
     "x-consul-partition": ("X-Consul-Partition", NO_PARTITIONS),
 }
-
+_ABSENT_NAMES = frozenset(parameter.name for parameter in ABSENT)
 
 #: Endpoints to which `discovery_max_stale` applies.
 _DISCOVERY = ("/v1/catalog", "/v1/health")
@@ -107,7 +107,7 @@ def _validate_no_namespace(request: ApiRequest) -> None:
         for name, (shown, reason) in _ABSENT_HEADERS.items():
             if request.headers.get(name):
                 raise HttpError(400, f'Bad request: Invalid header: "{shown}" - {reason}')
-    if request.query is not NO_PARAMETERS:
+    if not _ABSENT_NAMES.isdisjoint(request.query.names):
         for parameter in ABSENT:
             if parameter.text_of(request):
                 raise parameter.refusals[0].error()

@@ -136,7 +136,7 @@ class Server:
         self.logins: Logins | None = None
         #: Set if access control is on, and another datacenter is the primary.
         self.secondary: SecondaryAcl | None = None
-        self._other_gates = OtherGates(settings.facts.node_name, machine.reader)
+        self.other_gates = OtherGates(settings.facts.node_name, machine.reader)
         #: Whether this server is asking the leader to remove its id from the Raft configuration.
         self.is_leaving = False
         self.reads = Reads(machine, driver, hold_timeout_s=settings.hold_timeout_s, access=gate)
@@ -235,7 +235,7 @@ class Server:
     def _note_member(self, member: Member) -> None:
         self.network.member_changed(member)
         if self.gate is None:
-            self._other_gates.member_changed(member)
+            self.other_gates.member_changed(member)
 
     def _members_changed(self) -> None:
         self._level_found = None
@@ -301,8 +301,8 @@ class Server:
             ):
                 return self.propose(passed)
             return propose_checked(self, self.gate, command, token)
-        if self._other_gates.enforcing and self.driver.is_leader:
-            self._other_gates.validate_open()
+        if self.other_gates.enforcing and self.driver.is_leader:
+            self.other_gates.validate_open()
         value = getattr(command, "value", None)  # most commands need no further call
         if type(value) is SecretValue or (type(command) is Txn and carries_secret(command)):
             raise SecretUnavailable("secret values need access control: set acl.enabled")
@@ -389,7 +389,7 @@ class Server:
 
     def read_here(self, query: Query, options: ReadOptions, token: str) -> Awaitable[ReadResult]:
         """Answer from this server's state, or raise `NotLeader`."""
-        others = self._other_gates
+        others = self.other_gates
         if self.gate is None and (others.enforcing or options.mode == "stale"):
             if self.driver.is_leader:
                 others.validate_open()
@@ -407,7 +407,7 @@ class Server:
             if self.gate is not None:
                 return answer_checked(self, self.gate, call, token)
             if not call.ignores_token:
-                self._other_gates.validate_open()
+                self.other_gates.validate_open()
             return ANSWERS[type(call)](self, call)
 
         if isinstance(call, LeaderCall) and not call.hop:

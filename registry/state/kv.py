@@ -77,6 +77,9 @@ LOCKS_TOPIC: Final = table_topic("kv-locks")
 #: Touched when a session ends and leaves keys for `KvRelease`.
 RELEASES_TOPIC: Final = table_topic("kv-releases")
 
+#: Touched when tombstones are removed, which can lower the index of any listing.
+REAPED_TOPIC: Final = table_topic("kv-tombstones")
+
 #: Touched when a secret is written. Its index shows whether the state has ever had a secret.
 SECRETS_INDEX: Final = "kv-secrets"
 SECRETS_TOPIC: Final = table_topic(SECRETS_INDEX)
@@ -580,6 +583,7 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     raw = tx.get(table + key)
     if raw is not None and _decode_tombstone(raw).due_ms <= now_ms:
         tx.delete(table + key)
+        tx.touch(REAPED_TOPIC)
 
 
 def next_reap_ms(reader: Reader) -> int | None:

@@ -15,6 +15,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T")
 
 #: The kind, then a name within the kind. Keys of the KV store are bytes.
 Topic = tuple[str | bytes, ...]
@@ -24,6 +27,9 @@ ANY_TREE: Topic = ("kv-trees",)
 
 #: Published when the whole state was replaced. Wakes all waiters.
 ALL: Topic = ("*",)
+
+#: Removing this number of items one by one takes about 5 ms.
+_TOUCHED_MAX = 2000
 
 
 def kv_topic(key: bytes) -> Topic:
@@ -58,6 +64,79 @@ class Waiter:
         self.event = asyncio.Event()
 
 
+class TopicIndex(Generic[T]):
+    """Items by topic. `touch` is called for each item of a published topic, perhaps repeatedly.
+
+    `touch_all` replaces these calls when the whole state was replaced, or if they are too many.
+    """
+
+    def __init__(
+        self, touch: Callable[[T], None], touch_all: Callable[[], None] | None = None
+    ) -> None:
+        self._touch, self._touch_all = touch, touch_all
+        self.items: dict[Topic, dict[T, None]] = {}
+        self._prefix_lengths: Counter[int] = Counter()  # length -> number of stored prefixes
+
+    def add(self, item: T, topics: tuple[Topic, ...]) -> None:
+        """Store an item under these topics, which must differ from each other."""
+        for topic in topics:
+            self.items.setdefault(topic, {})[item] = None
+            if topic[0] == "kv-prefix":
+                self._prefix_lengths[len(topic[1])] += 1
+
+    def remove(self, item: T, topics: tuple[Topic, ...]) -> None:
+        for topic in topics:
+            items = self.items[topic]
+            del items[item]
+            if not items:
+                del self.items[topic]
+            if topic[0] == "kv-prefix":
+                length = len(topic[1])
+                self._prefix_lengths[length] -= 1
+                if not self._prefix_lengths[length]:
+                    del self._prefix_lengths[length]
+
+    def clear(self) -> None:
+        self.items.clear()
+        self._prefix_lengths.clear()
+
+    def publish(self, topics: frozenset[Topic]) -> None:
+        if not self.items and ALL not in topics:
+            return
+        touched = self.items if ALL in topics else self._touched(topics)
+        items = [item for topic in touched for item in self.items.get(topic, ())]
+        if self._touch_all is not None and (ALL in topics or len(items) > _TOUCHED_MAX):
+            self._touch_all()
+        else:
+            for item in items:
+                self._touch(item)
+
+    def _touched(self, topics: frozenset[Topic]) -> dict[Topic, None]:
+        """The stored topics that these published ones touch, each once."""
+        found: dict[Topic, None] = {}
+        stored, lengths = self.items, self._prefix_lengths
+        for topic in topics:
+            if topic in stored:
+                found[topic] = None
+            if topic[0] == "kv":
+                for length in lengths:
+                    if (prefix := ("kv-prefix", topic[1][:length])) in stored:
+                        found[prefix] = None
+            elif topic[0] == "kv-tree":
+                found.update(dict.fromkeys(self._in_tree(topic[1])))
+        return found
+
+    def _in_tree(self, prefix: str | bytes) -> Iterator[Topic]:
+        """The topics of keys in the tree, and of prefixes inside or above it."""
+        yield ANY_TREE
+        length = len(prefix)
+        for topic in self.items:
+            kind, name = topic[0], topic[-1]
+            is_under = kind in ("kv", "kv-prefix") and name[:length] == prefix
+            if is_under or (kind == "kv-prefix" and prefix[: len(name)] == name):
+                yield topic
+
+
 class TopicHub:
     """Wakes waiters when their topics are published.
 
@@ -65,8 +144,9 @@ class TopicHub:
     """
 
     def __init__(self) -> None:
-        self._waiters: dict[Topic, dict[Waiter, None]] = {}
-        self._prefix_lengths: Counter[int] = Counter()  # length -> number of waiting prefixes
+        self._waiters = TopicIndex[Waiter](lambda waiter: waiter.event.set())
+        #: All of them see a change before any waiter runs. A cache adds its own.
+        self.indexes: list[TopicIndex[Any]] = [self._waiters]
         self._listeners: list[Callable[[frozenset[Topic]], None]] = []
 
     @contextmanager
@@ -76,15 +156,15 @@ class TopicHub:
         Enter this before you read the state, so that no change is missed in between.
         """
         waiter = Waiter(tuple(dict.fromkeys(topics)))
-        self._add(waiter)
+        self._waiters.add(waiter, waiter.topics)
         try:
             yield waiter
         finally:
-            self._remove(waiter)
+            self._waiters.remove(waiter, waiter.topics)
 
     def count(self, topic: Topic) -> int:
         """Return the number of waiters for a topic."""
-        return len(self._waiters.get(topic, ()))
+        return len(self._waiters.items.get(topic, ()))
 
     def listen(self, listener: Callable[[frozenset[Topic]], None]) -> None:
         """Call `listener` with every published set, before waiters run.
@@ -96,53 +176,9 @@ class TopicHub:
     def publish(self, topics: frozenset[Topic]) -> None:
         for listener in self._listeners:
             listener(topics)
-        if ALL in topics:
-            for topic in self._waiters:
-                self._wake(topic)
-            return
-        for topic in topics:
-            if topic[0] == "kv-tree":
-                self._wake_tree(topic[1])
-                continue
-            self._wake(topic)
-            if topic[0] == "kv" and self._prefix_lengths:
-                key = topic[1]
-                for length in self._prefix_lengths:
-                    if length <= len(key):
-                        self._wake(("kv-prefix", key[:length]))
-
-    def _wake_tree(self, prefix: str | bytes) -> None:
-        """Wake waiters for keys in the tree, and for prefixes inside or above it."""
-        self._wake(ANY_TREE)
-        length = len(prefix)
-        for topic in self._waiters:
-            kind, name = topic[0], topic[-1]
-            is_under = kind in ("kv", "kv-prefix") and name[:length] == prefix
-            if is_under or (kind == "kv-prefix" and prefix[: len(name)] == name):
-                self._wake(topic)
-
-    def _wake(self, topic: Topic) -> None:
-        for waiter in self._waiters.get(topic, ()):
-            waiter.event.set()
-
-    def _add(self, waiter: Waiter) -> None:
-        for topic in waiter.topics:
-            self._waiters.setdefault(topic, {})[waiter] = None
-            if topic[0] == "kv-prefix":
-                self._prefix_lengths[len(topic[1])] += 1
-
-    def _remove(self, waiter: Waiter) -> None:
-        for topic in waiter.topics:
-            waiters = self._waiters[topic]
-            del waiters[waiter]
-            if not waiters:
-                del self._waiters[topic]
-            if topic[0] == "kv-prefix":
-                length = len(topic[1])
-                self._prefix_lengths[length] -= 1
-                if not self._prefix_lengths[length]:
-                    del self._prefix_lengths[length]
+        for index in self.indexes:
+            index.publish(topics)
 
     def __len__(self) -> int:
         """The number of distinct topics with waiters, for the metrics."""
-        return len(self._waiters)
+        return len(self._waiters.items)

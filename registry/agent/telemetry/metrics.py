@@ -95,19 +95,19 @@ class Interval:
 class Meter:
     """A handle for one series; looks the series up once per interval."""
 
-    __slots__ = ("_aggregate", "_interval", "_metrics", "_series", "_table")
+    __slots__ = ("_aggregate", "_metrics", "_series", "_start_s", "_table")
 
     def __init__(
         self, metrics: Metrics, series: Series, table: Callable[[Interval], _Table]
     ) -> None:
         self._metrics, self._series, self._table = metrics, series, table
-        self._interval: Interval | None = None
+        self._start_s = math.inf  # of the interval that `_aggregate` belongs to
         self._aggregate = Aggregate()
 
     def add(self, value: float) -> None:
-        interval = self._metrics.current()
-        if interval is not self._interval:
-            self._interval = interval
+        if not self._start_s <= self._metrics.clock() < self._start_s + INTERVAL_S:
+            interval = self._metrics.current()
+            self._start_s = float(interval.start_s)
             wanted = self._metrics.is_wanted(self._series[0])
             table = self._table(interval) if wanted else {}
             self._aggregate = table.setdefault(self._series, Aggregate())
@@ -129,7 +129,7 @@ class Metrics:
         filter_default: bool = True,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._prefix, self._host, self._clock = prefix, host, clock
+        self._prefix, self._host, self.clock = prefix, host, clock
         self.set_filters(filters, filter_default)
         self._intervals: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
         self._next_s = 0.0
@@ -164,7 +164,7 @@ class Metrics:
 
     def current(self) -> Interval:
         """Return the current interval; starts a new one if needed."""
-        now = self._clock()
+        now = self.clock()
         if now >= self._next_s or now < self._next_s - 2 * INTERVAL_S:
             self._open(int(now) // INTERVAL_S * INTERVAL_S)
         return self._intervals[-1]

@@ -41,6 +41,7 @@ _UNRESOLVED: Final = {"accessor_id": "", "error": "the token could not be resolv
 class AuditedPipeline(RequestPipeline):
     """Logs every request that no filter excludes, also those that are rejected."""
 
+    sees_each_request = True
     _sinks: tuple[AuditWriter, ...] = ()
 
     async def open(self) -> None:
@@ -79,8 +80,7 @@ class AuditedPipeline(RequestPipeline):
         outcome: dict[str, Any] = {"status": "", "error": "cancelled; the outcome is unknown"}
         try:
             if START in stages and not await self._deliver(line(START)):
-                response = text_response(NOT_LOGGED, 503)
-                response.headers.append(("Content-Type", response.content_type))
+                response = self._with_head(text_response(NOT_LOGGED, 503))
             else:
                 response = await super().answer(incoming)
             outcome = _outcome(response)

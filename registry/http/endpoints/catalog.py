@@ -24,11 +24,11 @@ from registry.http.params import (
 from registry.http.reads import (
     answer,
     apply_filter,
-    ask,
     ask_filtered,
     node_choice,
     node_meta,
     read_response,
+    shared_answer,
 )
 from registry.http.shapes.body_readers import object_schema
 from registry.http.shapes.catalog_bodies import (
@@ -49,6 +49,7 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.views import View
 from registry.http.targets import in_datacenter, with_origin, write
+from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
     ListInstances,
     ListNodes,
@@ -154,8 +155,11 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
     if FILTER.is_in(request):
         return await _filtered_services(request)
     query = ListServices(node_meta=node_meta(request))
-    meta = await ask(request, query)
-    return read_response(request, query, meta, meta.value)
+
+    async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
+        return read_response(request, query, meta, meta.value)
+
+    return await shared_answer(request, query, render)
 
 
 async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:

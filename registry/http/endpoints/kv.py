@@ -7,6 +7,7 @@ without a dictionary.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from operator import itemgetter
 from typing import Any, NotRequired, TypedDict
 from urllib.parse import urlencode
@@ -44,7 +45,7 @@ from registry.http.operations import (
 from registry.http.params import CAS, READ, REASON, WRITTEN, uint_parameter
 from registry.http.shapes.views import View
 from registry.http.targets import with_origin, write
-from registry.state.base import Command, Query
+from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (
     KvCas,
@@ -198,7 +199,10 @@ async def get(request: ApiRequest) -> ApiResponse:
         return await _list(request, entries, entry_view)
     if not key:
         raise _NO_KEY.error()
-    meta = await request.agent.read(KvGet(key=key, reveals=reveals), request.options)
+    return await request.answer(KvGet(key=key, reveals=reveals), partial(_entry, request, key))
+
+
+async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiResponse:
     entry: KvEntry | None = meta.value
     if entry is None:
         return empty_response(404, meta)
@@ -218,13 +222,15 @@ async def _list(
     request: ApiRequest, query: Query, show: Callable[[Any], object], *, found: bool = False
 ) -> ApiResponse:
     """Return the rows as JSON list. An empty list is a 404 unless `found` is set."""
-    options = msgspec.structs.replace(request.options, takes_pages=True)
-    meta = await request.agent.read(query, options)
-    if not meta.value and not found:
-        return empty_response(404, meta)
-    response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
-    await set_list(response, meta.value, show)
-    return response
+
+    async def render(meta: ReadResult) -> ApiResponse:
+        if not meta.value and not found:
+            return empty_response(404, meta)
+        response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
+        await set_list(response, meta.value, show)
+        return response
+
+    return await request.answer(query, render, takes_pages=True)
 
 
 @routes.put("/v1/kv/", _KEY, *_WRITE, _FLAGS, _ACQUIRE, _RELEASE, _SECRET, _VALUE, WRITTEN)
@@ -276,4 +282,4 @@ async def body_within(request: ApiRequest, limit: int, help_url: str) -> bytes:
     length = request.headers.get("content-length", "")
     if length.isdecimal() and int(length) > limit:
         raise OVER_LIMIT.error(int(length), limit, help_url)
-    return await request.body(limit)
+    return await request.read_body(limit)

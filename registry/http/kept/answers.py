@@ -1,0 +1,263 @@
+"""Answers a read with the least work that gives the same bytes.
+
+    the same packet as before         `repeat`, before any parsing
+    the same question as before       `_current`, after the pipeline's rules and the plugins
+    another server has to answer      `_current`: equal questions of one turn share one call
+    a blocking read                   `_watch`: equal ones share one read
+
+One object serves one configuration. The pipeline replaces it after a reload, so a request that
+began before cannot leave an outdated answer behind.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from copy import copy
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade
+from registry.agent.telemetry.metrics import Metrics
+from registry.errors import NotLeader
+from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render
+from registry.http.kept.table import AnswerTable, KeptAnswer, Question
+from registry.http.kept.watchers import WatcherGroups
+from registry.http.shared_reads import SharedReads
+from registry.server.reading.answer_source import NOT_ADMITTED, AnswerSource, lasting_topics
+from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.kv import KvEntry
+from registry.state.topics import Topic
+
+_CONTACT_LINE = f"\r\n{LAST_CONTACT}: %d\r\n".encode()
+
+#: How long the read of a group of watchers blocks before it starts again.
+_GROUP_WAIT_MS = 300_000
+
+
+class _Read(msgspec.Struct, frozen=True):
+    request: ApiRequest
+    query: Query
+    render: Render
+    question: Question
+    topics: tuple[Topic, ...]
+
+
+class KeptAnswers:
+    """The kept answers and shared reads of one agent. Only a server keeps answers."""
+
+    def __init__(
+        self,
+        agent: AgentFacade,
+        finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] | None,
+        timer_of: Callable[[str, str], Callable[[float], None]],
+    ) -> None:
+        """`finish` gives a response its final bytes. It is None if plugins may change responses.
+
+        `timer_of` returns the metric of a method and a pattern.
+        """
+        self._datacenter, self._finish, self._timer_of = agent.datacenter, finish, timer_of
+        self._source = agent.answer_source
+        self._table = AnswerTable(agent.config.performance.kept_answers_mb << 20)
+        self._shared = SharedReads()
+        self._groups = WatcherGroups()
+        #: Question and index of each blocking read that runs by itself.
+        self._first_watchers: set[tuple[Question, int]] = set()
+        self._hits = self._misses = 0
+        if self._source is not None:
+            self._source.machine.topics.indexes.append(self._table.by_topic)
+
+    def close(self) -> None:
+        """Drop all answers and keep no more. Reads in progress continue."""
+        if self._source is not None:
+            self._source.machine.topics.indexes.remove(self._table.by_topic)
+        self._source = None
+        self._table.clear()
+
+    def set_gauges(self, metrics: Metrics) -> None:
+        metrics.gauge("http.kept.answers", len(self._table.by_question))
+        metrics.gauge("http.kept.bytes", self._table.size_bytes)
+        metrics.gauge("http.kept.hits", self._hits)
+        metrics.gauge("http.kept.misses", self._misses)
+        metrics.gauge("http.kept.hit_rate", self._hits / (self._hits + self._misses or 1))
+
+    def repeat(self, packet: bytes) -> ApiResponse | None:
+        """Return the finished response to a request that had the same bytes, or None."""
+        kept, source = self._table.by_packet.get(packet), self._source
+        if kept is None or source is None:
+            return None
+        started_s = time.perf_counter()
+        if not self._use(source, kept):
+            return None
+        assert kept.timer is not None, "it is set with the first packet"
+        kept.timer((time.perf_counter() - started_s) * 1000)
+        return kept.response
+
+    def _use(self, source: AnswerSource, kept: KeptAnswer) -> bool:
+        """Whether an answer of the table may be sent now. If so, update and count it."""
+        contact_ms = source.admit(kept.options)
+        if (
+            contact_ms == NOT_ADMITTED
+            or kept.response is None
+            or source.rights_of(kept.question[2]) is not kept.rights
+            or not (
+                kept.applied_index is None or kept.applied_index == source.machine.applied_index
+            )
+        ):
+            return False
+        if contact_ms != kept.contact_ms:
+            _update_contact(kept.response, kept.contact_ms, contact_ms)
+            kept.contact_ms = contact_ms
+        source.count(1)
+        self._hits += 1
+        return True
+
+    async def answer(
+        self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
+    ) -> ApiResponse:
+        """Return `render` of the query's result. See `ApiRequest.answer`."""
+        agent, topics = request.agent, lasting_topics(query)
+        if topics is None or request.cached is not None or agent.datacenter != self._datacenter:
+            return await render(await agent.read(query, options))
+        encoding = request.headers.get("accept-encoding")
+        question = request.path, request.query.unblocked, agent.token, encoding
+        read = _Read(request, query, render, question, topics)
+        if options.min_index:
+            response = await self._watch(read, options)
+        else:
+            kept = await self._current(read, options)
+            response = _response_of(kept)
+            if request.packet and options.mode != "consistent" and response.pieces is None:
+                kept.timer = self._timer_of(request.method, request.pattern)
+                self._table.link(request.packet, kept)
+        return response if self._finish is not None else _copy_for_plugins(response)
+
+    async def _current(self, read: _Read, options: ReadOptions) -> KeptAnswer:
+        """Return the answer to a read that does not block."""
+        source, question = self._source, read.question
+        if source is None or source.admit(options) == NOT_ADMITTED:
+            return await self._shared.together(question, lambda: self._unkept(read, options))
+        kept = self._table.by_question.get(question)
+        if kept is None:
+            return await self._keep(read, options)
+        if options.mode == "consistent":
+            with suppress(NotLeader):
+                await self._shared.together("quorum", lambda: source.reads.admit(options))
+                return await self._kept_or_read(read, options)
+            return await self._unkept(read, options)
+        if kept.response is None:  # a long read: do not start one more for each client
+            name = "long", question
+            return await self._shared.get(name, lambda: self._kept_or_read(read, options))
+        return await self._kept_or_read(read, options)
+
+    async def _kept_or_read(self, read: _Read, options: ReadOptions) -> KeptAnswer:
+        kept = self._table.by_question.get(read.question)
+        if kept is not None and self._source is not None and self._use(self._source, kept):
+            return kept
+        return await self._keep(read, options)
+
+    async def _keep(self, read: _Read, options: ReadOptions) -> KeptAnswer:
+        """Run the query, and keep its answer if the rules allow it."""
+        source, agent = self._source, read.request.agent
+        if source is None or (rights := source.rights_of(agent.token)) is None:
+            return await self._unkept(read, options)
+        self._misses += 1
+        kept = KeptAnswer(read.question, options, read.topics, rights, source.machine.applied_index)
+        self._table.add(kept)
+        try:
+            result = await agent.read(read.query, options)
+            is_usual = result.known_leader and result.mode == options.mode
+            if not is_usual or source.may_show_secret(read.query, result.value):
+                self._table.drop(kept)
+            elif read.topics and result.value:  # an empty answer has the index of its whole table
+                kept.applied_index = None
+            await self._fill(kept, read, result)
+        except BaseException:
+            self._table.drop(kept)
+            raise
+        if self._finish is not None:
+            _response_of(kept).headers.clear()  # saves memory: `head` has them
+        self._table.complete(kept)
+        return kept
+
+    async def _unkept(self, read: _Read, options: ReadOptions) -> KeptAnswer:
+        result = await read.request.agent.read(read.query, options)
+        return await self._fill(KeptAnswer(read.question, options), read, result)
+
+    async def _fill(self, kept: KeptAnswer, read: _Read, result: ReadResult) -> KeptAnswer:
+        kept.index, kept.contact_ms = result.index, result.last_contact_ms
+        kept.is_empty = not result.value
+        kept.is_lock = type(result.value) is KvEntry and bool(result.value.session)
+        response = await read.render(result)
+        if self._finish is not None:
+            await self._finish(read.request, response)
+        kept.response = response
+        return kept
+
+    async def _watch(self, read: _Read, options: ReadOptions) -> ApiResponse:
+        """Answer a blocking read. Most things have one watcher, so the first forms no group."""
+        name = read.question, options.min_index
+        if name not in self._first_watchers and name not in self._groups:
+            self._first_watchers.add(name)
+            try:
+                return _response_of(await self._unkept(read, options))
+            finally:
+                self._first_watchers.remove(name)
+        # The group's read began before this request. This read proves that its result is not older.
+        at_once = replace(options, min_index=0, wait_ms=0)
+        current = await self._current(read, at_once)
+        is_newer = current.index > options.min_index
+        # The server counts the waiters of a lock, and lets a list of hidden keys block.
+        if current.is_lock or (is_newer and current.is_empty):
+            return _response_of(await self._unkept(read, options))
+        if is_newer:
+            return _response_of(current)
+        del current
+        response = await self._wait_in_group(name, read, options)
+        return response or _response_of(await self._current(read, at_once))
+
+    async def _wait_in_group(
+        self, name: tuple[Question, int], read: _Read, options: ReadOptions
+    ) -> ApiResponse | None:
+        reads = self._source and self._source.reads
+        if reads:
+            reads.blocking += 1
+        try:
+            wait_s = options.wait_ms / 1000
+            return await self._groups.wait(name, wait_s, lambda: self._next_change(read, options))
+        finally:
+            if reads:
+                reads.blocking -= 1
+
+    async def _next_change(self, read: _Read, options: ReadOptions) -> ApiResponse:
+        """Block until the answer changes. A restore ends a read early, whatever its index."""
+        options = replace(options, wait_ms=_GROUP_WAIT_MS)
+        while True:
+            began_s = time.monotonic()
+            kept = await self._unkept(read, options)
+            is_early = (time.monotonic() - began_s) * 1000 < 0.99 * _GROUP_WAIT_MS
+            if kept.index > options.min_index or is_early:
+                return _response_of(kept)
+
+
+def _response_of(kept: KeptAnswer) -> ApiResponse:
+    assert kept.response is not None, "the read has finished"
+    return kept.response
+
+
+def _copy_for_plugins(shared: ApiResponse) -> ApiResponse:
+    response = copy(shared)
+    response.headers = shared.headers.copy()
+    response.pieces = None if shared.pieces is None else deque(shared.pieces)
+    return response
+
+
+def _update_contact(response: ApiResponse, old_ms: int, new_ms: int) -> None:
+    """Update `X-Consul-LastContact` in the head, or in the headers of an unfinished response."""
+    response.head = response.head.replace(_CONTACT_LINE % old_ms, _CONTACT_LINE % new_ms)
+    if response.headers:
+        at = response.headers.index((LAST_CONTACT, str(old_ms)))
+        response.headers[at] = LAST_CONTACT, str(new_ms)

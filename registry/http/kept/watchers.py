@@ -1,0 +1,83 @@
+"""Blocking reads of the same thing share one read, one encoding and one pass over the sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass, field
+from typing import Final
+
+from registry.http.api import ApiResponse
+
+#: Watchers that are answered in one turn of the event loop. That takes about 3 ms.
+WOKEN_AT_ONCE: Final = 100
+
+_Place = asyncio.Future[ApiResponse | None]
+
+
+@dataclass(slots=True)
+class _Group:
+    """The watchers own the task together: the last one to leave cancels it."""
+
+    places: dict[_Place, None] = field(default_factory=dict)
+    task: asyncio.Task[None] = field(init=False)
+
+
+class WatcherGroups:
+    """The groups of watchers that still wait for their change."""
+
+    def __init__(self) -> None:
+        self._open: dict[Hashable, _Group] = {}
+
+    def __contains__(self, name: Hashable) -> bool:
+        return name in self._open
+
+    async def wait(
+        self, name: Hashable, wait_s: float, read: Callable[[], Awaitable[ApiResponse]]
+    ) -> ApiResponse | None:
+        """Join a group and return its response. A new group gets it from `read`.
+
+        Returns None after `wait_s`. Raises the errors of the read.
+        """
+        loop = asyncio.get_running_loop()
+        if (group := self._open.get(name)) is None:
+            group = self._open[name] = _Group()
+            group.task = loop.create_task(self._serve(name, group, read))
+        place: _Place = loop.create_future()
+        group.places[place] = None
+        timer = loop.call_later(wait_s, _release, place, None)
+        try:
+            return await place
+        finally:
+            timer.cancel()
+            del group.places[place]
+            if not group.places:
+                self._close(name, group)
+                group.task.cancel()
+
+    async def _serve(
+        self, name: Hashable, group: _Group, read: Callable[[], Awaitable[ApiResponse]]
+    ) -> None:
+        outcome: ApiResponse | Exception
+        try:
+            outcome = await read()
+        except Exception as problem:  # each watcher's request reports it
+            outcome = problem
+        self._close(name, group)
+        for count, place in enumerate(list(group.places), 1):
+            _release(place, outcome)
+            if not count % WOKEN_AT_ONCE:
+                await asyncio.sleep(0)
+
+    def _close(self, name: Hashable, group: _Group) -> None:
+        if self._open.get(name) is group:
+            del self._open[name]
+
+
+def _release(place: _Place, outcome: ApiResponse | Exception | None) -> None:
+    if place.done():
+        return
+    if isinstance(outcome, Exception):
+        place.set_exception(outcome)
+    else:
+        place.set_result(outcome)

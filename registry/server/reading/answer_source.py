@@ -1,0 +1,99 @@
+"""The rules by which a server's HTTP API may repeat an answer instead of running its query.
+
+Each repetition passes the same checks as a read: the lease or the age of the state, and the token.
+If a check fails here, the request runs as an ordinary read, which waits, forwards or refuses.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from registry.errors import TokenNotFound
+from registry.raft.shell.reports import NEVER_MS
+from registry.state.base import Query, ReadOptions
+from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
+from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
+from registry.state.catalog.records import service_topic
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import REAPED_TOPIC, KvGet
+from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
+
+if TYPE_CHECKING:
+    from registry.server.server import Server
+
+_CATALOG: Final = tuple(map(table_topic, ("nodes", "services", "checks")))
+
+#: The result of `AnswerSource.admit` if this server cannot answer at once.
+NOT_ADMITTED: Final = -1
+
+#: The rights of all tokens while access control is off.
+_UNCHECKED: Final = object()
+
+
+def lasting_topics(query: Query) -> tuple[Topic, ...] | None:
+    """The topics of each change of a non-empty answer, also of its index alone.
+
+    `Query.topics` is not enough: it leaves out changes that need not wake a reader. Without topics,
+    any write may change the answer. None means that answers of this query are never shared.
+    """
+    match query:
+        case KvGet():
+            return (kv_topic(query.key),)
+        case KvList() | KvKeys():
+            return kv_prefix_topic(query.prefix), REAPED_TOPIC
+        case ServiceHealth() | ServiceNodes():
+            return () if query.near or query.connect else (service_topic(query.name),)
+        case ListNodes() | ServiceChecks() | ChecksInState():
+            return () if query.near else _CATALOG
+        case ListServices() | NodeChecks():
+            return _CATALOG
+    return None
+
+
+class AnswerSource:
+    """The server from whose state the kept answers come."""
+
+    def __init__(self, server: Server) -> None:
+        self.machine, self.reads, self.count = server.machine, server.reads, server.count_query
+        self._driver, self._gate, self._others = server.driver, server.gate, server.other_gates
+
+    def admit(self, options: ReadOptions) -> int:
+        """Return `X-Consul-LastContact` if the local state may answer now, else `NOT_ADMITTED`.
+
+        A consistent read also needs its quorum round (`Reads.admit`).
+        """
+        driver = self._driver
+        if self._others.enforcing:
+            return NOT_ADMITTED
+        if options.mode != "stale":
+            return 0 if driver.try_lease_read() else NOT_ADMITTED
+        if driver.is_leader:
+            return 0
+        if not driver.leader_id or (self._gate is None and not self._others.allow_stale_reads()):
+            return NOT_ADMITTED
+        contact_ms = driver.last_contact_ms()
+        limit_ms = NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms
+        return contact_ms if contact_ms <= limit_ms else NOT_ADMITTED
+
+    def rights_of(self, token: str) -> object | None:
+        """Return an object that stays the same while the token's rights do.
+
+        None if the token is unknown or expired, or if each of its requests needs the full check.
+        """
+        gate = self._gate
+        if gate is None:
+            return _UNCHECKED
+        if gate.observer is not None or gate.prepare is not None:
+            return None
+        try:
+            return gate.clearance(token)
+        except TokenNotFound:
+            return None
+
+    def may_show_secret(self, query: Query, value: Any) -> bool:
+        """Whether a result may contain a decrypted secret, which must not stay in memory."""
+        if self._gate is None or not self._gate.secrets.is_needed:
+            return False
+        if type(query) is KvGet:
+            return value is not None and type(value.value) is not bytes
+        return type(query) is KvList
