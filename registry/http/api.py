@@ -39,7 +39,7 @@ from registry.http.operations import (
     indexed,
 )
 from registry.http.operations import HttpError as HttpError
-from registry.http.shared_reads import SharedReads
+from registry.server.reading.shared_reads import SharedReads
 from registry.state.base import Query, ReadOptions, ReadResult
 
 if TYPE_CHECKING:

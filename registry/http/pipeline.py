@@ -42,9 +42,9 @@ from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
-from registry.http.shared_reads import SharedReads
 from registry.http.targets import resolve
 from registry.membership.addresses import format_address
+from registry.server.reading.shared_reads import SharedReads
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")

@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -24,6 +25,7 @@ import yaml
 from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.process import AgentProcess
+from support import comparing_agent
 from support.recordings import (
     IN_A_CLUSTER,
     ON_A_CLIENT,
@@ -82,15 +84,26 @@ def assert_passed(output: str, count: int) -> None:
     assert (int(verdict[1]), int(verdict[2])) == (count, 0), output[-8000:]
 
 
+@contextmanager
+def comparing(folder: Path) -> Iterator[str]:
+    """Yield a program that answers each read with and without kept answers. The bytes must match."""
+    log = folder / "comparisons"
+    yield f"{sys.executable} -P {comparing_agent.__file__} {log}"
+    lines = log.read_text().splitlines()
+    print(f"{len(lines)} answers compared")
+    assert set(lines) == {"same"}
+
+
 @pytest.mark.parametrize("number", range(ROUNDS))
 @pytest.mark.parametrize("mode", MODES)
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"
     write(recordings_of(KIT / "cases"), folder)
     count = case_count(folder, dev=mode == "dev")
-    agent = f"{PROGRAM} {MODES[mode]}"
-    output = replay("replay.py", "--cases", str(folder), "--agent", agent, "--shuffle")
-    assert_passed(output, count)
+    with comparing(tmp_path) if mode == "server" else nullcontext(PROGRAM) as program:
+        agent = f"{program} {MODES[mode]}"
+        output = replay("replay.py", "--cases", str(folder), "--agent", agent, "--shuffle")
+        assert_passed(output, count)
 
 
 @pytest.fixture
@@ -174,18 +187,19 @@ def test_command_line_of_a_cluster(
     assert_passed(output, count)
 
 
-def access_control_cases(kind: str, folder: Path) -> tuple[list[str], int]:
+def access_control_cases(kind: str, folder: Path, program: str = PROGRAM) -> tuple[list[str], int]:
     """The arguments that replay a set with access control, and the number of its cases."""
     chosen = [one for one in recordings_of(KIT / kind) if ROUNDS > 1 or one.area != SLOW_AREA]
     count = write(chosen, folder)
     shutil.copy(KIT / kind / SETTINGS, folder)
-    return ["--cases", str(folder), "--agent", f"{PROGRAM} {MODES['server']}"], count
+    return ["--cases", str(folder), "--agent", f"{program} {MODES['server']}"], count
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
 def test_http_with_access_control(number: int, tmp_path: Path) -> None:
-    arguments, count = access_control_cases("cases-acl", tmp_path / "cases")
-    assert_passed(replay("replay.py", *arguments, "--shuffle"), count)
+    with comparing(tmp_path) as program:
+        arguments, count = access_control_cases("cases-acl", tmp_path / "cases", program)
+        assert_passed(replay("replay.py", *arguments, "--shuffle"), count)
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))

@@ -26,8 +26,9 @@ from registry.errors import NotLeader
 from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render
 from registry.http.kept.table import AnswerTable, KeptAnswer, Question
 from registry.http.kept.watchers import WatcherGroups
-from registry.http.shared_reads import SharedReads
 from registry.server.reading.answer_source import NOT_ADMITTED, AnswerSource, lasting_topics
+from registry.server.reading.reads import Reads
+from registry.server.reading.shared_reads import SharedReads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 from registry.state.topics import Topic
@@ -44,6 +45,21 @@ class _Read(msgspec.Struct, frozen=True):
     render: Render
     question: Question
     topics: tuple[Topic, ...]
+
+
+class _Blocking(msgspec.Struct, frozen=True):
+    """Adds to the server's number of blocking reads for the time of a block."""
+
+    reads: Reads | None
+    count: int
+
+    def __enter__(self) -> None:
+        if self.reads is not None:
+            self.reads.blocking += self.count
+
+    def __exit__(self, *_: object) -> None:
+        if self.reads is not None:
+            self.reads.blocking -= self.count
 
 
 class KeptAnswers:
@@ -222,15 +238,16 @@ class KeptAnswers:
     async def _wait_in_group(
         self, name: tuple[Question, int], read: _Read, options: ReadOptions
     ) -> ApiResponse | None:
-        reads = self._source and self._source.reads
-        if reads:
-            reads.blocking += 1
-        try:
-            wait_s = options.wait_ms / 1000
-            return await self._groups.wait(name, wait_s, lambda: self._next_change(read, options))
-        finally:
-            if reads:
-                reads.blocking -= 1
+        """Wait with the others. The server's metric counts each watcher, and not their read."""
+        source = self._source
+        reads = source.reads if source and source.admit(options) != NOT_ADMITTED else None
+
+        async def next_change() -> ApiResponse:
+            with _Blocking(reads, -1):
+                return await self._next_change(read, options)
+
+        with _Blocking(reads, 1):
+            return await self._groups.wait(name, options.wait_ms / 1000, next_change)
 
     async def _next_change(self, read: _Read, options: ReadOptions) -> ApiResponse:
         """Block until the answer changes. A restore ends a read early, whatever its index."""

@@ -11,19 +11,23 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
+from msgspec.structs import replace
+
 from registry.acl.rights import ALL_RIGHTS
 from registry.errors import NoLeader, StorageError
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
+from registry.server.reading.shared_reads import SharedReads
 from registry.server.reading.summaries import Summaries
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
 from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.kv import KvGet
-from registry.state.machine import StateMachine
+from registry.state.machine import StateMachine, encode_query
+from registry.state.pages import Pages
 from registry.state.recent import ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.topics import Waiter
@@ -70,6 +74,7 @@ class Reads:
         self._first_slice = FirstSlice(machine.reader)
         self._lists = KeptLists(machine)
         self.summaries = Summaries(machine)
+        self._woken = SharedReads()
         self._gate = gate
         self._hold_timeout_s = hold_timeout_s
         #: Called when the store cannot be read: the server must then stop (R-8).
@@ -100,7 +105,8 @@ class Reads:
         access, has_slept = self._access, False
         while True:
             with self._machine.topics.waiting(query.topics(self._machine.reader)) as waiter:
-                result = await self._answer(query, options, token)
+                answer = self._share_answer if has_slept and options.takes_pages else self._answer
+                result = await answer(query, options, token)
                 left = deadline - loop.time()
                 restored = self._machine.generation != generation
                 is_newer = result.index > options.min_index
@@ -138,6 +144,14 @@ class Reads:
                 left_s = min(deadline - now_s(), clearance.left_s(), access.recheck_s)
                 await is_set_within(either.event, left_s)
                 await access.prepare_read(query, token)
+
+    async def _share_answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+        """Run the query once for all readers that one change has woken, such as many agents."""
+        name = encode_query(query), options.mode, options.max_stale_ms, token
+        result = await self._woken.together(name, lambda: self._answer(query, options, token))
+        if isinstance(result.value, Pages):  # reading uses them up
+            return replace(result, value=Pages(type(query), result.value.pieces))
+        return result
 
     async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
         while True:

@@ -208,6 +208,7 @@ SHOWN_BY = {
     "unit/http/endpoints/test_endpoints.py::test_cached_reads_can_be_disabled": (
         "http_config.use_cache"
     ),
+    "unit/http/test_kept.py::test_a_repeated_request_runs_no_query": "performance.kept_answers_mb",
     "unit/http/endpoints/test_endpoints.py::test_profiles": "enable_debug",
     "unit/http/endpoints/test_endpoints.py::test_prometheus_text": (
         "telemetry.prometheus_retention_time"

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from registry.errors import NoLeader
-from registry.http.shared_reads import ANSWERED_AT_ONCE, SharedReads
+from registry.server.reading.shared_reads import ANSWERED_AT_ONCE, SharedReads
 
 
 class Reads:

@@ -1,0 +1,57 @@
+"""An agent that compares each kept answer with the bytes that its handler produces now.
+
+    python -P tests/support/comparing_agent.py LOG agent -dev
+
+The log gets a line for each comparison: "same", or the request and both answers.
+"""
+
+from __future__ import annotations
+
+import runpy
+import sys
+from copy import copy
+from pathlib import Path
+from typing import TextIO
+from unittest.mock import patch
+
+from registry.http.api import ApiResponse
+from registry.http.pipeline import IncomingRequest, RequestPipeline
+
+_PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
+_answer, _repeat = RequestPipeline.answer, RequestPipeline.repeat
+
+
+def _bytes_of(response: ApiResponse) -> bytes:
+    return response.head + response.body + b"".join(response.pieces or ())
+
+
+async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: TextIO) -> None:
+    """The first two answers were kept by earlier requests, the last two by these."""
+    source, plain = pipeline.agent.answer_source, copy(pipeline)
+    assert source is not None, "the agent is a server"
+    plain._kept = None
+    index = source.machine.applied_index
+    expected = _bytes_of(await _answer(plain, incoming))
+    for _ in range(2):
+        for response in _repeat(pipeline, incoming.packet), await _answer(pipeline, incoming):
+            if response is not None and source.machine.applied_index == index:
+                found = _bytes_of(response)
+                print("same" if found == expected else (incoming, found, expected), file=log)
+
+
+def main() -> None:
+    async def answer(pipeline: RequestPipeline, incoming: IncomingRequest) -> ApiResponse:
+        is_read = incoming.method == "GET" and incoming.raw_path.startswith(_PATHS)
+        if is_read and not any(name in incoming.query for name in (b"index=", b"cached")):
+            await _compare(pipeline, incoming, log)
+        return await _answer(pipeline, incoming)
+
+    with (
+        Path(sys.argv.pop(1)).open("a", buffering=1) as log,
+        patch.multiple(RequestPipeline, answer=answer, repeat=lambda pipeline, packet: None),
+    ):
+        runpy.run_module("registry", run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()
