@@ -19,7 +19,7 @@ import asyncio
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -40,6 +40,9 @@ logger = logging.getLogger("registry.http")
 #: it continues, to notice when the client of a blocking query disconnects.
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
+
+#: Requests that start, or are cancelled, in one turn of the event loop. That takes about 4 ms.
+STARTS_PER_TURN = 64
 
 #: Most headers of a request. Programs send about a dozen.
 HEADERS_MAX = 1000
@@ -101,6 +104,29 @@ class ConnectionLimit:
             del self.counts[address]
 
 
+class TurnQueue:
+    """Spreads a burst over turns of the event loop, such as 10,000 watchers that come or go."""
+
+    def __init__(self) -> None:
+        self._count = 0  # of this turn
+        self._waiting: deque[Callable[[], object]] = deque()
+
+    def run(self, step: Callable[[], object]) -> None:
+        """Call `step` now, or in a later turn if this one is full. The order is kept."""
+        if not self._count:
+            asyncio.get_running_loop().call_soon(self._next_turn)
+        self._count += 1
+        if self._count > STARTS_PER_TURN:
+            self._waiting.append(step)
+        else:
+            step()
+
+    def _next_turn(self) -> None:
+        self._count = 0
+        for _ in range(min(len(self._waiting), STARTS_PER_TURN)):
+            self.run(self._waiting.popleft())
+
+
 class _Exchange(msgspec.Struct):
     """One request and its response."""
 
@@ -127,11 +153,12 @@ class ApiProtocol(asyncio.Protocol):
         self,
         limit: ConnectionLimit,
         deadlines: Deadlines,
+        turns: TurnQueue,
         config: uvicorn.Config,
         server_state: Any,
         **_: Any,
     ) -> None:
-        self._limit, self._deadlines = limit, deadlines
+        self._limit, self._deadlines, self._turns = limit, deadlines, turns
         self._pipeline: RequestPipeline = config.loaded_app
         self._server = server_state
         self._loop = asyncio.get_running_loop()
@@ -279,8 +306,8 @@ class ApiProtocol(asyncio.Protocol):
         self._queue.append(self._receiving)
         self._head_bytes = 0
         self.deadline_s = self._loop.time() + self._deadlines.body_s
-        if self._task is None:
-            self._answer_next()
+        if len(self._queue) == 1:
+            self._turns.run(self._start)
 
     def on_body(self, part: bytes) -> None:
         self._head_bytes = 0
@@ -315,17 +342,23 @@ class ApiProtocol(asyncio.Protocol):
 
     # Answering
 
-    def _answer_next(self) -> None:
+    def _start(self) -> None:
         """Start the first request of the queue. The server cancels its task when it stops."""
         if self._queue:
             self._task = self._loop.create_task(self._answer(self._queue[0]))
             self._server.tasks.add(self._task)
+
+    def _answer_next(self) -> None:
+        if self._queue:
+            self._turns.run(self._start)
         elif self._farewell is not None:
             self._close_gently(self._farewell)
         else:
             self.deadline_s = self._loop.time() + self._deadlines.idle_s
 
     async def _answer(self, exchange: _Exchange) -> None:
+        if not self._queue:
+            return  # abandoned, perhaps for a broken body; the cancellation may come later
         path, query = _split_target(exchange.target)
         is_whole = exchange is not self._receiving and not exchange.expects_continue
         body = (self._take_body(exchange) if exchange.unread else b"") if is_whole else None
@@ -519,7 +552,7 @@ class ApiProtocol(asyncio.Protocol):
         self._progress.set()
         if self._task is not None:
             self._task.add_done_callback(self._server.tasks.discard)
-            self._task.cancel()
+            self._turns.run(self._task.cancel)
             self._task = None
 
 

@@ -25,7 +25,7 @@ from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import build_routes
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines
+from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines, TurnQueue
 from registry.membership.addresses import format_address
 
 logger = logging.getLogger("registry.http")
@@ -63,7 +63,7 @@ class HttpServer:
         self.deadlines = deadlines or Deadlines()
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
-        self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines)
+        self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines, TurnQueue())
         self._uvicorn = _create_uvicorn(self.request_pipeline, self._protocol)
         #: The open connections, and the tasks of the requests in progress.
         self.state = self._uvicorn.server_state

@@ -86,7 +86,7 @@ def assert_passed(output: str, count: int) -> None:
 
 @contextmanager
 def comparing(folder: Path) -> Iterator[str]:
-    """Yield a program that answers each read with and without kept answers. The bytes must match."""
+    """Yield a program that answers each read with and without kept answers, and compares."""
     log = folder / "comparisons"
     yield f"{sys.executable} -P {comparing_agent.__file__} {log}"
     lines = log.read_text().splitlines()

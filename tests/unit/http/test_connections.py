@@ -17,7 +17,14 @@ from registry.config.values import Addresses, AgentConfig, LimitsConfig, Ports, 
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import HEADER_BYTES_MAX, PIPELINED_MAX, ConnectionLimit, Deadlines
+from registry.http.protocol import (
+    HEADER_BYTES_MAX,
+    PIPELINED_MAX,
+    STARTS_PER_TURN,
+    ConnectionLimit,
+    Deadlines,
+    TurnQueue,
+)
 from registry.http.routing import Router
 from registry.http.server import HttpServer
 from registry.testing import storage
@@ -253,6 +260,15 @@ async def test_an_upgrade_with_a_too_large_body_is_rejected(server: HttpServer) 
     async with connect(server.port) as wire:
         head = PUT + OFFER + b"Content-Length: 999999\r\nExpect: 100-continue\r\n\r\n"
         assert (await wire.request(head)).status == 413
+
+
+async def test_a_burst_is_spread_over_turns_in_order() -> None:
+    turns, done = TurnQueue(), list[int]()
+    for number in range(3 * STARTS_PER_TURN):
+        turns.run(lambda number=number: done.append(number))
+    for turn in (1, 2, 3):
+        assert done == list(range(turn * STARTS_PER_TURN))
+        await asyncio.sleep(0)
 
 
 async def test_connect_is_no_upgrade(server: HttpServer) -> None:

@@ -166,7 +166,7 @@ async def test_the_table_is_bounded(single: Server) -> None:
             await wire.request(get(f"kv/a?raw&{number}"))
         assert len(table.by_question) == len(table.by_packet) == 10
         await single.write(KvDelete(key=b"a"))
-        assert not (table.size_bytes or table.by_packet or table.by_topic.items)
+        assert (table.size_bytes, table.by_packet, table.by_topic.items) == (0, {}, {})
 
 
 async def test_the_debug_log_sees_each_request(single: Server, caplog: Any) -> None:
