@@ -9,6 +9,10 @@ PYTEST_ARGS ?= -n 3 --dist loadfile --no-loadscope-reorder
 CAMPAIGN_RUNS ?= 20000
 RANDOM_RUNS ?= 20
 
+# Other unit tests do the same in each run.
+RANDOM_TESTS = $(shell grep -rlE 'support.seeds|from hypothesis' tests/unit --include='test_*.py') \
+	tests/cluster/test_bad_input.py tests/cluster/test_fuzz.py
+
 # What each dependency is there for, in files that take seconds: HTTP, storage, formats, checks.
 LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/local/test_persistence.py \
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
@@ -165,8 +169,7 @@ stranger-campaign: $(VENV)/.test  ## hostile neighbours on every port of a clust
 
 random-campaign: $(VENV)/.test  ## every test by chance with other values, RANDOM_RUNS=20 times
 	for run in $$(seq $(RANDOM_RUNS)); do \
-		$(BIN)/python -m pytest $(PYTEST_ARGS) -q tests/unit tests/cluster/test_bad_input.py \
-			tests/cluster/test_fuzz.py || exit 1; \
+		$(BIN)/python -m pytest $(PYTEST_ARGS) -q $(RANDOM_TESTS) || exit 1; \
 	done
 
 ui-campaign: $(VENV)/.test  ## pages with 10,000 instances and 100,000 keys that change for ten minutes

@@ -122,7 +122,9 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     (plugins / "faulty_disk.py").write_text(PLUGIN)
     faulty = ("-storage-engine=faulty", f"-plugin-dir={plugins}")
     single = AgentProcess(root / "single", arguments=("-server", "-bootstrap", *faulty))
-    with single, AgentCluster(root / "cluster", arguments=faulty) as cluster:
+    # Otherwise autopilot removes a server that restarts slowly, and the next failure is one of two.
+    config = {"autopilot": {"min_quorum": 3}}
+    with single, AgentCluster(root / "cluster", arguments=faulty, config=config) as cluster:
         yield Servers(single, cluster)
 
 
@@ -232,15 +234,8 @@ async def _fail_one_of_three(cluster: AgentCluster, rounds: int, say: Say) -> No
             await asyncio.to_thread(wait_until, load_goes_on(load), "the others go on")
             Faults(server).end()
             await asyncio.to_thread(cluster.start)
-            await asyncio.to_thread(wait_until, lambda: _all_vote(cluster), "three voters")
             load.spread()
     await _tell("one of three", lived, load, say)
-
-
-def _all_vote(cluster: AgentCluster) -> bool:
-    """Autopilot removes a server that restarts slowly, and adds it again without a vote."""
-    listed = cluster.leader().client.get("/v1/operator/raft/configuration").json()["Servers"]
-    return sum(each["Voter"] for each in listed) == len(cluster.servers)
 
 
 async def _tell(whose: str, lived: list[float], load: KvLoad, say: Say) -> None:

@@ -327,6 +327,7 @@ def test_questions_with_changed_bytes(seed: int) -> None:
     packet = bytearray(query.to_wire())
     for _ in range(chance.randrange(1, 6)):
         packet[chance.randrange(2, len(packet))] = chance.randrange(256)
+    _read_or_refused(bytes(packet))
     _read_or_refused(bytes(packet[: chance.randrange(12, len(packet) + 1)]))
 
 
@@ -341,7 +342,7 @@ def _read_or_refused(packet: bytes) -> None:
         return
     answer = encode_reply(question, services(3), rules())
     dns.message.from_wire(answer)
-    assert len(answer) <= max(512, question.payload)
+    assert len(answer) <= question.bytes_max
 
 
 def test_records_are_hashable() -> None:

@@ -145,6 +145,8 @@ class Client:
     async def next_error(self) -> str:
         """Return the error after a change, or "". Then block for the next change."""
         before, self.known = self.known, await self.ask()
+        if self.known.shown != before.shown and not self.next.done():
+            await asyncio.wait([self.next], timeout=5)  # a summary is made in another thread
         has_returned = self.next.done()
         if has_returned:
             self.next = self._wait()
