@@ -61,6 +61,10 @@ class Delegate(Protocol):
         """Handle a user message, without its type byte. It came in a packet or on a stream."""
         ...
 
+    def has_broadcasts(self) -> bool:
+        """Whether messages wait to be sent. If not, the core may skip its rounds of gossip."""
+        ...
+
     def broadcasts(self, limit: int, overhead: int, recipient: Recipient = ANYBODY) -> list[bytes]:
         """Return messages to add to a packet: at most `limit` bytes, with `overhead` for each."""
         ...

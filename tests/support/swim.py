@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 import random
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -45,6 +46,9 @@ class RecordingDelegate:
 
     def message_received(self, data: bytes) -> None:
         self.received.append(data)
+
+    def has_broadcasts(self) -> bool:
+        return bool(self.outgoing)
 
     def broadcasts(self, limit: int, overhead: int, recipient: Recipient = ANYBODY) -> list[bytes]:
         taken: list[bytes] = []
@@ -101,8 +105,8 @@ class SimulatedNode:
     is_blocked: bool = False
     #: Actions that run in this order after the node is unblocked.
     waiting: list[Callable[[], None]] = field(default_factory=list)
-    #: Number of starts and resumptions: timers set before the last one are ignored.
-    lives: int = 0
+    #: When the node's timer fires. Timers that were set for other times are ignored.
+    wakes_ms: float = math.inf
     #: Outputs of the core other than packets and streams, in order.
     outputs: list[SwimOutput | PoolOutput] = field(default_factory=list)
 
@@ -165,7 +169,6 @@ class SwimPool:
             old.is_running = False
         self.nodes[name] = self._by_address[address] = node
         self._flush(node)
-        self._wake(node)
         return node
 
     def _serf_node(self, name: str, address: Address, core: SwimCore) -> SimulatedNode:
@@ -203,7 +206,7 @@ class SwimPool:
         for name in names:
             node = self.nodes[name]
             node.is_running = True
-            node.lives += 1
+            node.wakes_ms = math.inf
             self._wake(node)
 
     def block(self, name: str) -> None:
@@ -259,18 +262,21 @@ class SwimPool:
         heapq.heappush(self._queue, (self.now_ms + delay_ms, next(self._ties), act))
 
     def _wake(self, node: SimulatedNode) -> None:
-        """Advance the node at each of its deadlines while it runs."""
-        life = node.lives
+        """Advance the node at its next deadline, unless an earlier timer is set."""
+        at_ms = node.driver.next_deadline_ms()
+        if at_ms >= node.wakes_ms:
+            return
+        node.wakes_ms = at_ms
 
         def wake() -> None:
             if node.is_blocked:
                 node.waiting.append(wake)
-            elif node.is_running and node.lives == life:
+            elif node.is_running and node.wakes_ms == at_ms:
+                node.wakes_ms = math.inf
                 node.driver.advance(self.now_ms)
                 self._flush(node)
-                self._wake(node)
 
-        self._later(max(0.0, node.driver.next_deadline_ms() - self.now_ms), wake)
+        self._later(max(0.0, at_ms - self.now_ms), wake)
 
     # The network.
 
@@ -282,6 +288,7 @@ class SwimPool:
                 self._open(node, output)
             else:
                 node.outputs.append(output)
+        self._wake(node)
 
     def _send(self, sender: SimulatedNode, packet: SendPacket) -> None:
         self.packets += 1

@@ -211,6 +211,9 @@ class SerfCore:
 
     # Delegate: messages.
 
+    def has_broadcasts(self) -> bool:
+        return bool(self.intents.outbox or self.queries.outbox or self.events.outbox)
+
     def broadcasts(self, limit: int, overhead: int, recipient: Recipient = ANYBODY) -> list[bytes]:
         """Return messages to add to a packet: intents first, then queries, then events."""
         taken: list[bytes] = []

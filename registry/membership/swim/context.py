@@ -98,6 +98,10 @@ class SwimContext:
     def has_hearers(self) -> bool:
         return any(self.hears_gossip(entry) for entry in self.nodes)
 
+    def next_turn_ms(self, missed_ms: float, interval_ms: int) -> float:
+        """Return the first time from now on that is whole intervals after `missed_ms`."""
+        return self.now_ms + (missed_ms - self.now_ms) % max(interval_ms, 1)
+
     def next_seq_no(self) -> int:
         self._seq_no = (self._seq_no + 1) & 0xFFFF_FFFF
         return self._seq_no

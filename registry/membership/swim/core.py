@@ -89,12 +89,28 @@ class SwimCore:
 
     def at(self, now_ms: float) -> None:
         """Set the time of the calls that follow."""
-        self._context.now_ms = now_ms
+        context = self._context
+        context.now_ms = now_ms
+        if self._gossip_ms < now_ms and self._is_quiet():
+            self._gossip_ms = context.next_turn_ms(self._gossip_ms, self._config.gossip_interval_ms)
+        self._prober.skip_idle_turns()
+
+    def _is_quiet(self) -> bool:
+        """Whether rounds of gossip can be skipped.
+
+        They also run during probes and suspicions, because `advance` detects pauses with them.
+        """
+        context = self._context
+        has_suspects = self._precedence.next_deadline_ms() is not None
+        if has_suspects or self._prober.is_probing or context.is_leaving:
+            return False
+        has_news = len(context.queue) > 0 or context.delegate.has_broadcasts()
+        return not (has_news and context.has_hearers)
 
     def next_deadline_ms(self) -> int:
-        """Return the latest time at which `advance` must be called."""
+        """Return the latest time at which `advance` must be called. Each input can change it."""
         deadlines = (
-            self._gossip_ms,
+            None if self._is_quiet() else self._gossip_ms,
             self._prober.next_deadline_ms(),
             self._exchange.next_deadline_ms(),
             self._relays.next_deadline_ms(),

@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from registry.errors import RemoteProtocolError
-from registry.membership.swim.context import SwimContext
+from registry.membership.swim.context import SMALL_POOL_NODES, SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.stream_reading import NoReply, StreamResult
@@ -85,6 +85,7 @@ class ProbeSchedule:
 
     choose: Callable[[], NodeEntry | None]
     next_ms: float
+    nodes_min: int  # in a smaller pool there is no node to choose, and the schedule sleeps
     probe: Probe | None = None
 
 
@@ -99,17 +100,31 @@ class Prober:
         interval_ms = context.config.probe_interval_ms
         start_ms = context.now_ms + context.rng.random() * interval_ms
         self._schedules = (
-            ProbeSchedule(self._next_in_turn, start_ms),
-            ProbeSchedule(self._successor, start_ms + interval_ms / 2),
+            ProbeSchedule(self._next_in_turn, start_ms, nodes_min=2),
+            ProbeSchedule(self._successor, start_ms + interval_ms / 2, SMALL_POOL_NODES + 1),
         )
         self._challenges: list[Probe] = []
 
-    def next_deadline_ms(self) -> float:
-        deadline_ms = min(
-            schedule.next_ms if schedule.probe is None else schedule.probe.due_ms
+    @property
+    def is_probing(self) -> bool:
+        return bool(self._running)
+
+    def next_deadline_ms(self) -> float | None:
+        node_count = len(self._context.nodes)
+        deadlines = [probe.due_ms for probe in self._running.values()]
+        deadlines += [
+            schedule.next_ms
             for schedule in self._schedules
-        )
-        return min([deadline_ms, *(probe.due_ms for probe in self._challenges)])
+            if schedule.probe is None and node_count >= schedule.nodes_min
+        ]
+        return min(deadlines, default=None)
+
+    def skip_idle_turns(self) -> None:
+        """Move sleeping schedules on, so that nodes do not probe together when the pool grows."""
+        context = self._context
+        for each in self._schedules:
+            if each.next_ms < context.now_ms and len(context.nodes) < each.nodes_min:
+                each.next_ms = context.next_turn_ms(each.next_ms, context.config.probe_interval_ms)
 
     def advance(self) -> None:
         now_ms = self._context.now_ms
