@@ -11,7 +11,6 @@ import http.client
 import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any, BinaryIO
 from urllib.parse import quote, urlencode
@@ -63,13 +62,20 @@ class ApiError(Rejected):
         return self.status >= 500 or self.status == 429
 
 
-@dataclass(frozen=True, slots=True)
 class Response:
     """A complete response."""
 
-    status: int
-    headers: Mapping[str, str]  # names in lower case
-    body: bytes = field(repr=False)
+    # No dataclass: importing that module would take a seventh of the time of `registry kv get`.
+    def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
+        self.status = status
+        self.headers = headers  # names in lower case
+        self.body = body
+
+    def __repr__(self) -> str:
+        return f"Response(status={self.status}, headers={self.headers})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Response) and vars(self) == vars(other)
 
     def json(self) -> Any:
         """The parsed body, None if it is empty. Raises `RemoteProtocolError` if it is not JSON."""

@@ -6,10 +6,10 @@ import base64
 import http.client
 import os
 import socket
+import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from registry.errors import ConfigError, Unavailable
@@ -36,8 +36,7 @@ class AgentUnreachable(Unavailable):
         super().__init__(f'{method.capitalize()} "{url}": {reason}')
 
 
-@dataclass(frozen=True, slots=True)
-class Settings:
+class Settings(NamedTuple):
     """The agent's address and how to connect to it. Empty fields are read from the environment."""
 
     address: str = ""  # host:port, http://, https:// or unix:///path
@@ -158,8 +157,6 @@ def _validate_ca_files(settings: Settings) -> None:
 
 
 def _tls_context(settings: Settings) -> Any:
-    import ssl  # only for https: this import would take a quarter of the command line's start
-
     ca_file = settings.ca_file or environment("CACERT") or None
     ca_path = settings.ca_path or environment("CAPATH") or None
     try:

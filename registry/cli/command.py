@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from registry.client import Client, Settings
 from registry.errors import RegistryError
 from registry.goflags import Flag, ParsedFlags, help_text, switch
+
+if TYPE_CHECKING:
+    from registry.client import Client
 
 PROGRAM = "registry"
 
@@ -106,8 +106,7 @@ def file_fails_as(failure: str, path: str) -> Iterator[None]:
 CommandFunction = Callable[["Invocation"], int | None]
 
 
-@dataclass(frozen=True, slots=True)
-class CommandSpec:
+class CommandSpec(NamedTuple):
     """One command. `http` selects its HTTP flags: "client", "server" (both sets) or "" (none)."""
 
     usage: str  # "NAME [options] ARGUMENTS"
@@ -133,6 +132,8 @@ class CommandSpec:
         return (*self.flags, *_HTTP_FLAGS[self.http])
 
     def help(self) -> str:
+        import inspect  # late: it would take a seventh of the time of `registry kv get`
+
         about = inspect.cleandoc(self.run.__doc__ or "").replace("\n$ ", "\n  ")
         groups = [("Command Options", self.flags)] if self.flags else []
         if self.http:
@@ -160,13 +161,11 @@ def command(usage: str, *flags: Flag, **more: Any) -> Callable[[CommandFunction]
     return define
 
 
-@dataclass
 class Invocation:
     """One run of a command: its flags, its arguments and the HTTP client."""
 
-    command: CommandSpec
-    flags: ParsedFlags
-    arguments: list[str]
+    def __init__(self, command: CommandSpec, flags: ParsedFlags, arguments: list[str]) -> None:
+        self.command, self.flags, self.arguments = command, flags, arguments
 
     def __getitem__(self, flag: str) -> Any:
         return self.flags[flag]
@@ -174,6 +173,8 @@ class Invocation:
     @cached_property
     def client(self) -> Client:
         """The client for the agent. Raises `CommandError` if an address or a file is invalid."""
+        from registry.client import Client, Settings  # late: `registry agent` needs no client
+
         # The fields of `Settings` are named like the flags, except for the address.
         flags = _HTTP_FLAGS[self.command.http]
         fields = {flag.name.replace("-", "_"): self[flag.name] for flag in flags}

@@ -6,6 +6,8 @@ imported when the command runs, so `registry kv get` does not import the agent.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Container, Sequence
@@ -137,6 +139,10 @@ VERSION_WORDS = ("-v", "-version", "--version")
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit status: 127 if the command does not exist."""
     words = list(sys.argv[1:] if arguments is None else arguments)
+    if arguments is None:
+        # The process is ours. Do not search its modules for garbage while they load, or at exit.
+        gc.set_threshold(50_000)
+        atexit.register(gc.freeze)
     if "COMP_LINE" in os.environ:
         from registry.cli.completion import complete
 

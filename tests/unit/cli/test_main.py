@@ -23,8 +23,10 @@ PROGRAM = [sys.executable, "-m", "registry"]
 HEAVY_MODULES = (
     "asyncio",
     "cryptography",
+    "dataclasses",
     "httpx",
     "importlib.metadata",
+    "inspect",
     "lark",
     "logging",
     "msgspec",
