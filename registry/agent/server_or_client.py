@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import shutil
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -45,7 +46,7 @@ from registry.server.server import Server, ServerSettings
 from registry.server.skipping import log_failure, read_skipped
 from registry.state.machine import StateMachine
 from registry.storage.birth import born_at
-from registry.storage.store import Store
+from registry.storage.store import CachingStore, Store
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus
 
@@ -322,6 +323,8 @@ def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> 
     if data_dir is None and engine.durable:
         raise ConfigError(f"the storage engine {name} needs a data_dir", field="data_dir")
     store: Store = engine.open((data_dir or Path()) / "store")
+    if isinstance(store, CachingStore):
+        store.resize_caches(min(config.storage_cache_mb << 20, sys.maxsize))
     return store
 
 

@@ -354,6 +354,7 @@ _RULES: tuple[_Rule, ...] = (
     partial(_at_least, "check_output_max_size", 1),
     partial(_at_least, "retry_max", 0),
     partial(_at_least, "retry_max_wan", 0),
+    partial(_at_least, "storage_cache_mb", 4),
     _above_zero,
     _raft_multiplier,
     _protocol,

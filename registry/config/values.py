@@ -411,6 +411,7 @@ class AgentConfig(Struct, frozen=True):
     #: Whether calls between agents require the gossip key, if there is one.
     encrypt_verify_rpc: Annotated[bool, RELOADS] = True
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
+    storage_cache_mb: int = 64
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()
     secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()

@@ -83,7 +83,7 @@ _Pair = tuple[bytes, bytes]
 MIB = 1024 * 1024
 
 # Cache for blocks of table files. It holds the frequently read part of a registry; other data comes
-# from the kernel's page cache, a few microseconds slower.
+# from the kernel's page cache, a few microseconds slower. `resize_caches` changes the size.
 _BLOCK_CACHE_BYTES = 64 * MIB
 # Size of a memtable, and thus of a log file, before it is written out as a table. Three memtables
 # limit both the memory for writes and the log that a restart must replay to 48 MiB.
@@ -148,9 +148,9 @@ def translate(error: Exception, directory: Path) -> StorageError:
     return StorageError(f"{where}: {text}")
 
 
-def _options(recovery: DBRecoveryMode) -> Options:
+def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
     table = BlockBasedOptions()
-    table.set_block_cache(Cache(_BLOCK_CACHE_BYTES))
+    table.set_block_cache(cache)
     # Indexes and filters stay in memory, 3 bytes for each key. The cache has 64 parts of 1 MiB, and
     # a filter of 800,000 keys fits into none: each read would read it again, which takes 1 ms.
     table.set_cache_index_and_filter_blocks(False)
@@ -166,10 +166,10 @@ def _options(recovery: DBRecoveryMode) -> Options:
     options.set_write_buffer_size(_WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(_WRITE_BUFFERS)
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
-    # A filter for the memtable's keys, 5 % of its memory. Reads of older keys skip the memtable:
+    # A filter for the memtable's keys, 2 % of its memory. Reads of older keys skip the memtable:
     # random reads over 200,000 keys take 3.4 instead of 5.3 µs.
     options.set_memtable_whole_key_filtering(True)
-    options.set_memtable_prefix_bloom_ratio(0.05)
+    options.set_memtable_prefix_bloom_ratio(0.02)
     options.set_max_manifest_file_size(16 * MIB)
     options.set_max_open_files(_OPEN_FILES_MAX)
     options.set_max_background_jobs(2)
@@ -218,6 +218,7 @@ class _Opening:
 
     directory: Path
     synced: int | None
+    cache: Cache
     read_only: bool
 
     def run(self) -> Rdict:
@@ -268,7 +269,10 @@ class _Opening:
 
     def _opened(self, recovery: DBRecoveryMode, *, read_only: bool) -> Rdict:
         access = AccessType.read_only(False) if read_only else AccessType.read_write()
-        return Rdict(str(self.directory), _options(recovery), access_type=access)
+        options = _options(recovery, self.cache)
+        # Unless the column family is named, rocksdict reopens it with the options of the last run
+        # and a cache of 8 MiB.
+        return Rdict(str(self.directory), options, {"default": options}, access_type=access)
 
     def _corrupt(self, reached: int) -> Corrupt:
         known = "an unknown position" if self.synced is None else str(self.synced)
@@ -392,7 +396,10 @@ class _StagedTables:
 class RocksStore:
     """A store in a directory, created by `RocksStore.open`. Contract: `registry.storage.Store`."""
 
-    def __init__(self, directory: Path, database: Rdict, synced: SyncedFile | None) -> None:
+    def __init__(
+        self, directory: Path, database: Rdict, synced: SyncedFile | None, cache: Cache
+    ) -> None:
+        self._cache = cache
         self.directory = directory
         self._database: Any = database  # None once closed
         self.read_only = synced is None
@@ -417,15 +424,16 @@ class RocksStore:
         cannot be used at all.
         """
         synced: SyncedFile | None = None
+        cache = Cache(_BLOCK_CACHE_BYTES)
         try:
             _prepare(path, read_only=read_only)
             if read_only:
-                database = _Opening(path, SyncedFile.read(path), read_only=True).run()
+                database = _Opening(path, SyncedFile.read(path), cache, read_only=True).run()
             else:
                 synced = SyncedFile(path)
                 for leftover in path.glob(_STAGED_FILES + "*"):
                     leftover.unlink()
-                database = _Opening(path, synced.number, read_only=False).run()
+                database = _Opening(path, synced.number, cache, read_only=False).run()
                 synced.begin(path)
         except Exception as error:
             if synced is not None:
@@ -433,13 +441,22 @@ class RocksStore:
             if isinstance(error, StorageError):
                 raise
             raise translate(error, path) from error
-        store = cls(path, database, synced)
+        store = cls(path, database, synced, cache)
         try:
             check_format(store, path, stamp=not read_only)
         except StorageError:
             store.close()
             raise
         return store
+
+    def resize_caches(self, size_bytes: int) -> None:
+        """See `CachingStore`. Memtables only shrink, because larger ones delay a restart."""
+        self._cache.set_capacity(size_bytes)
+        if (buffer_bytes := size_bytes // 4) < _WRITE_BUFFER_BYTES:
+            try:
+                self._open().set_options({"write_buffer_size": str(buffer_bytes)})
+            except Exception as error:
+                raise self._translated(error) from error
 
     def get(self, key: bytes) -> bytes | None:
         try:
@@ -530,7 +547,7 @@ class RocksStore:
 
     def _write_tables(self, pairs: Iterable[_Pair], paths: list[Path]) -> None:
         """Write pairs into new table files, and append their paths to `paths`."""
-        options = _options(DBRecoveryMode.absolute_consistency())
+        options = _options(DBRecoveryMode.absolute_consistency(), self._cache)
         writer: Any = None
         size = 0
         for key, value in pairs:

@@ -133,3 +133,12 @@ def prefix_stop(prefix: bytes) -> bytes | None:
     """The smallest key above all keys that start with `prefix`; None if all bytes are 0xff."""
     trimmed = prefix.rstrip(b"\xff")
     return trimmed[:-1] + bytes([trimmed[-1] + 1]) if trimmed else None
+
+
+@runtime_checkable
+class CachingStore(Protocol):
+    """The optional method of a store that follows the setting `storage_cache_mb`."""
+
+    def resize_caches(self, size_bytes: int) -> None:
+        """Use about this much memory for caching reads. Called once, after opening."""
+        ...
