@@ -54,7 +54,8 @@ $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 	$(PYTHON) -m venv --clear $(VENV)/lowest
 	PYTHONPATH=tests $(BIN)/python -m support.requirements lowest >$(VENV)/lowest/constraints.txt
 	$(VENV)/lowest/bin/python -m pip install --quiet --constraint $(VENV)/lowest/constraints.txt \
-		--editable . packaging pytest pytest-asyncio pytest-timeout pytest-xdist hypothesis pyyaml
+		--editable '.[grpc]' packaging pytest pytest-asyncio pytest-timeout pytest-xdist \
+		hypothesis pyyaml
 	@touch $@
 
 run: $(VENV)/.run  ## start a development agent with the example services (stop it with Ctrl-C)

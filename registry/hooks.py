@@ -21,7 +21,6 @@ Built-in features come first, then installed plugins by name, then plugin direct
 
 from __future__ import annotations
 
-import argparse
 import logging
 import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
@@ -32,11 +31,14 @@ import msgspec
 import pluggy
 
 if TYPE_CHECKING:
+    from argparse import ArgumentParser, Namespace
     from asyncio import Task
 
     from httpx import AsyncClient
 
     from registry.acl.rights import Rights
+else:
+    ArgumentParser = Namespace = Any  # an agent does not load argparse
 
 PROJECT = "registry"
 
@@ -562,8 +564,8 @@ class CliCommand(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     help: str
-    configure: Callable[[argparse.ArgumentParser], None]
-    run: Callable[[argparse.Namespace], int]
+    configure: Callable[[ArgumentParser], None]
+    run: Callable[[Namespace], int]
 
 
 class PluginTasks(Protocol):

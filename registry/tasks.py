@@ -18,11 +18,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
+from importlib import import_module
+from types import ModuleType
 from typing import Any, TypeVar
 
 from registry.errors import Unavailable
 
 T = TypeVar("T")
+
+#: Unlike `sys.modules`, this has no module that a thread is still importing.
+_imported: dict[str, ModuleType] = {}
 
 
 class _Group(asyncio.TaskGroup):
@@ -106,3 +111,10 @@ async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
     if interrupted:
         task.cancel()
     return work.result()
+
+
+async def import_in_thread(name: str) -> ModuleType:
+    """Return a module. The first call imports it in a thread, so that the event loop goes on."""
+    if name not in _imported:
+        _imported[name] = await asyncio.to_thread(import_module, name)
+    return _imported[name]

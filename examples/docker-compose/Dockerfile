@@ -10,7 +10,7 @@ RUN { apt-get update \
     || echo "no Debian mirror answers: the image is built without curl, jq and wget"
 
 COPY . /src
-RUN pip install --no-cache-dir --constraint /src/constraints.txt /src \
+RUN pip install --no-cache-dir --constraint /src/constraints.txt '/src[grpc]' \
     && install -m 755 /src/examples/docker-compose/docker-entrypoint.sh /usr/local/bin/ \
     && rm -rf /src \
     && ln -s /usr/local/bin/registry /bin/consul \

@@ -154,8 +154,6 @@ class AgentNode:
                     reloading = group.create_task(reloader.run(self.reload_wanted))
                     self.running.set()
                     await self._stopping.wait()
-                    # Cancelled first: the thread that watches the files takes up to 50 ms to end,
-                    # and the process waits for it.
                     reloading.cancel()
                 for task in tasks:
                     task.cancel()

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +16,14 @@ from registry.config.formats import Load, line_of
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.errors import ConfigError
 
-#: Changes within this time count as one edit. The sum of both stays well below a second.
-DEBOUNCE_MS, STEP_MS = 200, 50
+#: watchfiles looks at its list of reported changes this often, even in an idle agent. It reports
+#: an edit one step after it has seen the last change.
+STEP_MS = 150
+
+#: If changes do not stop, watchfiles reports them after this time.
+DEBOUNCE_MS = 200
+
+_THREAD_NAME = "configuration-files"
 
 
 class ConfigSource(msgspec.Struct, frozen=True):
@@ -129,14 +138,14 @@ async def edits(
     """Yield the file names of each edit in `paths`. Ends at once if there is nothing to watch.
 
     `suffixes` returns the suffixes of all known formats; a reload may add some. The operating
-    system reports changes (through watchfiles), so nothing polls.
+    system reports changes (through watchfiles). No edit after the first step of this generator is
+    missed.
     """
     files, directories = _existing(paths)
     # A file is watched through its directory: editors replace a file instead of writing into it.
     watched = sorted(directories | {path.parent for path in files})
     if not watched:
         return
-    from watchfiles import awatch  # late: an agent serves before it watches its files
 
     def is_configuration(_change: object, name: str) -> bool:
         path = Path(name)
@@ -145,10 +154,90 @@ async def edits(
             path.parent in directories and (path.suffix in suffixes() or path.name.startswith(".."))
         )
 
-    async for changes in awatch(
-        *watched, watch_filter=is_configuration, debounce=DEBOUNCE_MS, step=STEP_MS, recursive=False
-    ):
-        yield {Path(name).name for _, name in changes}
+    def versions() -> set[tuple[str, int, int]]:
+        found = set()
+        for path in files.union(*(directory.glob("*") for directory in directories)):
+            with suppress(OSError):
+                status = path.stat()
+                if is_configuration(None, str(path)):
+                    found.add((path.name, status.st_ctime_ns, status.st_size))
+        return found
+
+    before = versions()
+    watch = _Watch(lambda: {name for name, _, _ in before ^ versions()})
+    arguments = (watched, is_configuration)
+    threading.Thread(target=watch.run, args=arguments, name=_THREAD_NAME, daemon=True).start()
+    try:
+        while True:
+            yield await watch.next_edit()
+    finally:
+        watch.is_stopped = True
+
+
+class _Watch:
+    """Passes edits from a thread that runs watchfiles to the event loop.
+
+    `watchfiles.awatch` would load 1.3 MiB of anyio, and the end of the process would wait a step
+    for its thread. `missed` returns the files that changed while the thread was starting.
+    """
+
+    def __init__(self, missed: Callable[[], set[str]]) -> None:
+        self.is_stopped = False
+        self._missed: Callable[[], set[str]] | None = missed
+        self._loop = asyncio.get_running_loop()
+        self._changed = asyncio.Event()
+        self._names: set[str] = set()
+        self._failure: Exception | None = None
+
+    async def next_edit(self) -> set[str]:
+        await self._changed.wait()
+        self._changed.clear()
+        if self._failure is not None:
+            raise self._failure
+        names, self._names = self._names, set()
+        return names
+
+    def _add(self, names: set[str]) -> None:
+        self._names |= names
+        self._changed.set()
+
+    # In the thread
+
+    def run(self, directories: list[Path], accepts: Callable[[object, str], bool]) -> None:
+        try:
+            from watchfiles import watch  # late: an agent serves before it watches its files
+
+            for changes in watch(
+                *directories,
+                watch_filter=accepts,
+                debounce=DEBOUNCE_MS,
+                step=STEP_MS,
+                stop_event=self,
+                rust_timeout=0,
+                recursive=False,
+            ):
+                self._report({Path(name).name for _, name in changes})
+        except Exception as problem:
+            self._failure = problem
+            self._report(set())
+
+    def is_set(self) -> bool:
+        """Whether to stop. watchfiles asks after each step, so it watches from the first call."""
+        missed, self._missed = self._missed, None
+        if missed is not None and (names := missed()):
+            self._report(names)
+        return self.is_stopped
+
+    def _report(self, names: set[str]) -> None:
+        with suppress(RuntimeError):  # the event loop is closed
+            self._loop.call_soon_threadsafe(self._add, names)
+
+
+def wait_for_watching_threads() -> None:
+    """Wait for the threads of ended `edits`, which could crash the clean-up of the interpreter."""
+    for thread in threading.enumerate():
+        if thread.name == _THREAD_NAME:
+            thread.join(1.0)
 
 
 def _existing(paths: Sequence[str]) -> tuple[set[Path], set[Path]]:

@@ -107,7 +107,9 @@ def _topmost(path: str) -> str:
 
 
 def _reason(path: str) -> str:
-    return next((why for key, why in WITHOUT_EFFECT.items() if fnmatchcase(path, key)), "")
+    # Compare the start first: `fnmatchcase` compiles each pattern, which delays an agent's start.
+    keys = (key for key in WITHOUT_EFFECT if path.startswith(key.partition("*")[0]))
+    return next((WITHOUT_EFFECT[key] for key in keys if fnmatchcase(path, key)), "")
 
 
 def _is_set(path: str, written: Mapping[str, Any], config: AgentConfig) -> bool:

@@ -18,6 +18,7 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
+from registry.dns.limits import QUESTION_ADDITIONAL_MAX, QUESTION_BYTES_MAX
 from registry.dns.names import zone_of
 from registry.dns.records import SRV_TARGET_AT, NameLabels, Record, distinct, name_size
 from registry.dns.resolver import RECORDS_MAX, Question, Reply
@@ -35,10 +36,6 @@ MESSAGE_BYTES_MAX = 0xFFFF
 #: forged, and large responses would flood the victim. RFC 6891 recommends the same maximum.
 DATAGRAM_BYTES_MAX = 4096
 
-#: A question has a name, perhaps an OPT record, and little else. These limits keep decoding short
-#: even if the packet is full of compression pointers.
-QUESTION_BYTES_MAX = 4096
-QUESTION_ADDITIONAL_MAX = 4
 
 #: Most SRV records in an answer that the message size does not limit.
 SRV_RECORDS_MAX = 1024

@@ -1,22 +1,30 @@
-"""The DNS listeners: UDP and TCP on every configured address."""
+"""The DNS listeners: UDP and TCP on every configured address.
+
+The modules that answer need dnspython: 3 MiB and 60 ms. Many agents never get a question, so a
+thread imports them when the first one arrives.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import errno
 import logging
+import re
 import socket
 import struct
 import sys
 from collections import deque
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
-from registry.dns.answering import Answerer
-from registry.dns.messages import QUESTION_BYTES_MAX
+from registry.dns.limits import QUESTION_BYTES_MAX
 from registry.membership.addresses import format_address
+from registry.tasks import import_in_thread
+
+if TYPE_CHECKING:
+    from registry.dns.answering import Answerer
 
 logger = logging.getLogger("registry.dns")
 
@@ -36,6 +44,9 @@ IDLE_S = 10.0
 
 BACKLOG = 128
 
+#: Domain names that are certainly valid: up to three labels without special characters.
+_PLAIN_DOMAIN = re.compile(r"([a-z0-9-]{1,63}(\.|\Z)){0,3}")
+
 
 class DnsServer:
     """Serves the DNS interface of one agent.
@@ -48,7 +59,9 @@ class DnsServer:
     def __init__(self, agent: AgentFacade, *, listeners: list[ListenAddress] | None = None) -> None:
         configured = configured_listeners(agent.config, ["dns"])
         self.listeners = configured if listeners is None else listeners
-        self.answerer = Answerer(agent)
+        self._answerer: Answerer | None = None
+        self._loading = asyncio.Lock()
+        self.configure(agent)
         self._waiting: deque[_Datagram] = deque()
         self._arrived = asyncio.Event()
         self._in_progress = 0
@@ -65,9 +78,23 @@ class DnsServer:
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply the settings that can change without a restart. Raise `ConfigError`."""
-        self.answerer.configure(agent)
+        self.agent = agent
+        if self._answerer is not None:
+            self._answerer.configure(agent)
+        elif agent.plugins is not None:
+            agent.plugins.dns_filters()  # reports broken filters before the first question
+
+    async def _load_answerer(self) -> Answerer:
+        async with self._loading:
+            if self._answerer is None:
+                module = await import_in_thread("registry.dns.answering")
+                self._answerer = module.Answerer(self.agent)
+            return self._answerer
 
     async def start(self) -> None:
+        config = self.agent.config
+        if not all(map(_PLAIN_DOMAIN.fullmatch, (config.domain, config.alt_domain))):
+            await self._load_answerer()  # validates the names
         try:
             for listener in self.listeners:
                 self._listen(listener)
@@ -132,7 +159,8 @@ class DnsServer:
     async def _answer(self, datagram: _Datagram) -> None:
         try:
             client = _client_address(datagram.client)
-            answer = await self.answerer.answer(datagram.packet, client, over_tcp=False)
+            answerer = self._answerer or await self._load_answerer()
+            answer = await answerer.answer(datagram.packet, client, over_tcp=False)
             if answer is not None:
                 ancillary = list(map(_reply_ancillary, datagram.ancillary))
                 datagram.listener.sendmsg([answer], ancillary, 0, datagram.client)
@@ -188,7 +216,8 @@ class DnsServer:
         async with asyncio.timeout(IDLE_S):
             size = int.from_bytes(await reader.readexactly(2))
             packet = await reader.readexactly(size)
-        answer = await self.answerer.answer(packet, client, over_tcp=True)
+        answerer = self._answerer or await self._load_answerer()
+        answer = await answerer.answer(packet, client, over_tcp=True)
         if answer is None:
             return False
         writer.write(len(answer).to_bytes(2) + answer)

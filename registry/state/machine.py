@@ -118,7 +118,6 @@ QUERIES: Final = _tagged_subclasses(Query, FAMILIES)
 
 _encoder = msgspec.msgpack.Encoder()
 _command_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Union[COMMANDS])  # noqa: UP007 - built from a tuple
-_query_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Union[QUERIES])  # noqa: UP007 - built from a tuple
 
 _TAGS: Final = frozenset(kind.__struct_config__.tag for kind in COMMANDS)
 
@@ -183,10 +182,16 @@ def encode_query(query: Query) -> bytes:
     return _encode(query)
 
 
+@cache
+def _query_decoder() -> msgspec.msgpack.Decoder[Any]:
+    """Created for the first query of another agent, so that it does not delay the start."""
+    return msgspec.msgpack.Decoder(Union[QUERIES])  # noqa: UP007 - built from a tuple
+
+
 def decode_query(raw: bytes) -> Query:
     """Raises `Corrupt` if this version does not know the query."""
     try:
-        query: Query = _query_decoder.decode(raw)
+        query: Query = _query_decoder().decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"not a query that this version knows: {error}") from error
     return query

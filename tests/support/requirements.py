@@ -1,7 +1,7 @@
 """Lists of exact versions: the lowest supported ones, and the ones that the tests use.
 
     python -m support.requirements lowest     # `>=` of pyproject.toml becomes `==`
-    python -m support.requirements installed  # the versions that `pip install .` chose
+    python -m support.requirements installed  # the versions that `pip install '.[grpc]'` chose
 
 `make test-lowest` installs the first list and runs tests with it. The container image and the test
 environment are installed with the second one, `constraints.txt`.
@@ -51,7 +51,8 @@ LISTS = {"lowest": lowest, "installed": installed}
 
 def main(which: str) -> None:
     project = tomllib.loads(PROJECT.read_text("utf-8"))["project"]
-    print("\n".join(LISTS[which](project["dependencies"])))
+    needed = project["dependencies"] + project["optional-dependencies"]["grpc"]
+    print("\n".join(LISTS[which](needed)))
 
 
 if __name__ == "__main__":

@@ -77,7 +77,8 @@ def test_no_file_installs_the_other_distribution() -> None:
 
 
 def test_the_image_has_the_tested_versions() -> None:
-    dependencies = tomllib.loads(PROJECTS[0].read_text())["project"]["dependencies"]
+    project = tomllib.loads(PROJECTS[0].read_text())["project"]
+    dependencies = project["dependencies"] + project["optional-dependencies"]["grpc"]
     listed = (REPOSITORY / "constraints.txt").read_text().splitlines()
     assert listed == list(installed(dependencies)), "run `make constraints` to update it"
 

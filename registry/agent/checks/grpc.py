@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from registry.agent.checks.base import TLS_FIELDS
 from registry.agent.checks.tcp import split_address
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
 
 if TYPE_CHECKING:
@@ -84,6 +86,9 @@ class GrpcRunner:
     """Makes one call on a new connection. The caller sets the deadline."""
 
     def __init__(self, definition: CheckDefinition) -> None:
+        """Raises `ValueError` if grpcio is not installed."""
+        if find_spec("grpc") is None:
+            raise ValueError("gRPC checks need the package grpcio: install registry-agent[grpc]")
         self._given = definition.grpc
         self._target, _, self._service = definition.grpc.partition("/")
         self._use_tls = definition.grpc_use_tls
@@ -92,6 +97,7 @@ class GrpcRunner:
 
     async def run(self) -> CheckResult:
         # Importing grpcio takes 0.1 s and some MiB, so only agents with gRPC checks do it.
+        await import_in_thread("grpc.aio")
         import grpc.aio
 
         try:

@@ -29,9 +29,9 @@ class HttpRunner(BoundRunner):
         return self.definition.method or "GET"
 
     async def run(self) -> CheckResult:
-        import httpx
-
         client = await self.context.http.get(verify=not self.definition.tls_skip_verify)
+        import httpx  # after `get`, which loads it in a thread
+
         tail = OutputTail(self.context.output_bytes_max)
         if not _METHOD.fullmatch(self._method):
             return CheckResult(CRITICAL, f"net/http: invalid method {quote(self._method)}")

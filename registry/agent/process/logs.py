@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import json
 import logging
-import logging.handlers
 import os
 import re
 import sys
@@ -327,13 +326,15 @@ def _file_handler(config: AgentConfig) -> logging.Handler:
 def syslog_handler(config: AgentConfig) -> logging.Handler:
     """Return a handler for syslog. Raises `ConfigError` if the facility is unknown or no syslog
     runs."""
-    names = logging.handlers.SysLogHandler.facility_names
+    from logging.handlers import SysLogHandler  # late: few agents use syslog
+
+    names = SysLogHandler.facility_names
     facility = names.get(config.syslog_facility.lower())
     if facility is None:
         raise ConfigError(f'"{config.syslog_facility}" is unknown', field="syslog_facility")
     # Without the socket the handler would print a traceback for each line.
     if not Path(SYSLOG).is_socket():
         raise ConfigError(f"no syslog listens on {SYSLOG}", field="enable_syslog")
-    handler = logging.handlers.SysLogHandler(SYSLOG, facility)
+    handler = SysLogHandler(SYSLOG, facility)
     handler.ident = "consul: "
     return handler

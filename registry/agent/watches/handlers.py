@@ -15,6 +15,7 @@ from registry.config.definitions import WatchDefinition
 from registry.errors import ConfigError
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
+from registry.tasks import import_in_thread
 from registry.values.durations import SECOND, format_duration
 from registry.watch_views import PARAMETERS, WATCH_TYPES, watch_error
 
@@ -54,8 +55,7 @@ class HttpHandler:
         self.clients = HttpClients()  # an agent replaces them with its shared ones
 
     async def __call__(self, index: int, data: bytes) -> None:
-        import httpx
-
+        httpx = await import_in_thread("httpx")
         path, timeout_ns = self._definition.http_path, self._definition.http_timeout_ns
         try:
             async with asyncio.timeout(timeout_ns / SECOND):

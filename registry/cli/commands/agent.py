@@ -7,18 +7,16 @@ A restart should disturb clients only for a moment, and most of the start is spe
 modules. So the agent first reads its configuration, which needs few modules, and opens the HTTP
 sockets. From then on clients wait for an answer instead of being refused
 (`registry.agent.process.listening`). Modules that the first answer does not need are imported later
-(`DnsFace`). After a successful run, the process skips the clean-up of the interpreter.
+(performance.md). After a successful run, the process skips the clean-up of the interpreter.
 """
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import gc
 import os
 import sys
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from registry.cli.command import CommandError, Invocation, command
@@ -26,8 +24,6 @@ from registry.errors import ConfigError, RegistryError
 from registry.goflags import HelpWanted
 
 if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
-    from registry.agent.node import FrontEnd
     from registry.agent.process.listening import OpenSockets
     from registry.agent.process.startup import AgentStartup
 
@@ -64,43 +60,13 @@ def _run(startup: AgentStartup, sockets: OpenSockets) -> int:
     """Import the rest of the program while clients already connect, and run the agent."""
     from registry.agent.node import FrontEnds
     from registry.agent.process.main import run_agent
+    from registry.dns import DnsServer
     from registry.http.server import HttpServer
     from registry.http.shapes.catalog_views import show_record
     from registry.http.shapes.watch_data import render_watch
 
-    makers = (partial(HttpServer, sockets=sockets), DnsFace)
+    makers = (partial(HttpServer, sockets=sockets), DnsServer)
     return run_agent(startup, FrontEnds(makers, render_watch, show_record))
-
-
-class DnsFace:
-    """The DNS server. A thread imports its modules at the start, while HTTP already answers."""
-
-    def __init__(self, agent: AgentFacade) -> None:
-        self._agent = agent
-        self._server: FrontEnd | None = None
-
-    async def start(self) -> None:
-        module = await asyncio.to_thread(import_module, "registry.dns")
-        server: FrontEnd = module.DnsServer(self._agent)
-        await server.start()
-        self._server = server
-
-    async def run(self) -> None:
-        assert self._server is not None, "start first"
-        await self._server.run()
-
-    async def drain(self) -> None:
-        if self._server is not None:
-            await self._server.drain()
-
-    async def stop(self) -> None:
-        if self._server is not None:
-            await self._server.stop()
-
-    def configure(self, agent: AgentFacade) -> None:
-        self._agent = agent
-        if self._server is not None:
-            self._server.configure(agent)
 
 
 def _end_quickly(status_of_run: list[int]) -> None:
@@ -113,3 +79,6 @@ def _end_quickly(status_of_run: list[int]) -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(status_of_run[0])
+    from registry.config.files import wait_for_watching_threads
+
+    wait_for_watching_threads()

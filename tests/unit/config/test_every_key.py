@@ -96,6 +96,7 @@ SAMPLES: dict[str, Any] = {
 
 #: Keys that are read later (for logs, responses or the exit), by the test that shows their effect.
 SHOWN_BY = {
+    "unit/agent/process/test_footprint.py::test_the_caches_of_the_store": "storage_cache_mb",
     "security/test_acl_datacenters.py::test_global_writes_go_to_the_primary_and_come_back": (
         "acl.enabled acl.default_policy acl.tokens.master acl.tokens.replication primary_datacenter"
     ),

@@ -212,7 +212,7 @@ async def test_a_port_in_use_is_reported() -> None:
                 f"ports.dns: cannot listen on {HOST}:{running.port} ({name}): "
                 "the port is taken; stop the other program or choose another port"
             )
-        second = DnsServer(running.answerer.agent, listeners=[ListenAddress(HOST), taken])
+        second = DnsServer(running.agent, listeners=[ListenAddress(HOST), taken])
         with pytest.raises(ConfigError):
             await second.start()
         open_socket(ListenAddress(*second.addresses[0]), socket.SOCK_DGRAM).close()  # free again
@@ -357,9 +357,9 @@ async def test_a_reload_changes_the_answers() -> None:
         assert (answer.ttl, len(answer)) == (9, 1)
 
 
-def test_an_invalid_domain() -> None:
+async def test_an_invalid_domain() -> None:
     with pytest.raises(ConfigError, match=r'domain: "a\.\.b" is no domain name'):
-        DnsServer(make_facade(config=AgentConfig(domain="a..b")))
+        await DnsServer(make_facade(config=AgentConfig(domain="a..b"))).start()
 
 
 # Recursors

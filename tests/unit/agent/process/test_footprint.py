@@ -1,0 +1,71 @@
+"""What a plain agent does not load, and how rarely an idle one wakes up (performance.md)."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from registry.agent.checks.grpc import CHECK_TYPE
+from registry.agent.local.preparing import prepare_check
+from registry.agent.local.records import FROM_FILE
+from registry.agent.server_or_client import open_store
+from registry.config.definitions import CheckDefinition
+from registry.config.values import AgentConfig
+from registry.errors import RegistryError, StorageError
+from registry.plugins import Plugins
+from registry.state.regexp import Pattern
+from registry.storage.rocks import RocksStore
+from registry.values.durations import SECOND
+from support.swim import SwimPool
+
+
+@pytest.mark.parametrize(("members", "timers_max"), [(1, 6), (3, 70)])
+def test_idle_gossip_sleeps_to_its_next_probe(members: int, timers_max: int) -> None:
+    pool = SwimPool(1)
+    pool.grow(members)
+    pool.run(20_000)
+    core, deadlines = pool.nodes["n0"].core, set()
+    for _ in range(600):  # a minute
+        pool.run(100)
+        deadlines.add(core.next_deadline_ms())
+    assert len(deadlines) <= timers_max
+
+
+def test_news_ends_the_sleep_of_gossip() -> None:
+    pool = SwimPool(1, with_serf=True)
+    pool.grow(3)
+    node = pool.nodes["n0"]
+    assert node.serf is not None
+    for _ in range(5):
+        pool.run(10_200)
+        node.driver.at(pool.now_ms)
+        node.serf.intents.announce_join()
+        assert 0 <= node.core.next_deadline_ms() - pool.now_ms <= 200
+
+
+def test_the_caches_of_the_store(tmp_path: Path) -> None:
+    with closing(Plugins.load([])) as plugins:
+        for cache_mb, buffer_mb in ((8, 2), (256, 16)):
+            store = open_store(AgentConfig(storage_cache_mb=cache_mb), tmp_path, plugins)
+            assert isinstance(store, RocksStore)
+            with closing(store):
+                capacity = store._database.property_int_value("rocksdb.block-cache-capacity")
+            assert capacity == cache_mb << 20
+            options = max(store.directory.glob("OPTIONS-*")).read_text()
+            assert f" write_buffer_size={buffer_mb << 20}\n" in options
+
+
+def test_a_grpc_check_names_the_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "grpc", None)
+    check = CheckDefinition(id="a", name="a", grpc="localhost:1", interval_ns=SECOND)
+    with pytest.raises(RegistryError, match=r"grpcio: install registry-agent\[grpc\]"):
+        prepare_check(check, FROM_FILE, AgentConfig(), lambda _: CHECK_TYPE)
+
+
+def test_a_failed_import_of_re2_is_no_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "re2", None)
+    with pytest.raises(StorageError, match="google-re2"):
+        Pattern("a")
