@@ -110,7 +110,7 @@ def come_back(pool: SwimPool, name: str) -> None:
 
 def test_a_member_that_pauses_for_a_few_seconds_is_not_declared_dead() -> None:
     """The number of accusers does not matter: a pool of 80 waits as long for it as a pool of 56."""
-    pool = grown(2, 80, LAN)
+    pool = grown(3, 80, LAN)
     for number in range(20 if LONG else 5):
         name = f"n{number}"
         pool.block(name)
