@@ -211,6 +211,8 @@ class RequestPipeline:
             response = ApiResponse(404)
         else:
             return await self._serve(incoming, path, match)
+        if await self.router.load(path):
+            return await self.answer(incoming)
         return self._with_head(response)
 
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:

@@ -6,8 +6,9 @@ lacks the final slash of a pattern, or is not normalized, the client is redirect
 
 from __future__ import annotations
 
+import asyncio
 import posixpath
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from urllib.parse import quote
 
@@ -47,6 +48,7 @@ class Router:
     def __init__(self, tables: Iterable[Routes] = ()) -> None:
         self._patterns: dict[str, RoutedPattern] = {}
         self._length_max = 0
+        self._deferred: dict[tuple[str, ...], Callable[[], list[Routes]]] = {}
         for table in tables:
             self.include(table)
 
@@ -54,6 +56,31 @@ class Router:
         for pattern, routes in table.table.items():
             for method, route in routes.items():
                 self.add(method, pattern, route)
+
+    def defer(self, starts: tuple[str, ...], load: Callable[[], list[Routes]]) -> None:
+        """Add tables that are loaded later. No other route may match a path with these starts."""
+        self._deferred[starts] = load
+
+    async def load(self, path: str | None = None) -> bool:
+        """Load the deferred tables for a path, or all, in a thread. False if there were none."""
+        needed = [
+            (starts, load)
+            for starts, load in self._deferred.items()
+            if path is None or clean_path(path).startswith(starts)
+        ]
+        for starts, load in needed:
+            self._include_deferred(starts, await asyncio.to_thread(load))
+        return bool(needed)
+
+    def load_now(self) -> None:
+        """Load all deferred tables in this thread."""
+        for starts, load in list(self._deferred.items()):
+            self._include_deferred(starts, load())
+
+    def _include_deferred(self, starts: tuple[str, ...], tables: list[Routes]) -> None:
+        if self._deferred.pop(starts, None) is not None:  # another request may have been faster
+            for table in tables:
+                self.include(table)
 
     def add(self, method: str, pattern: str, route: Route) -> None:
         endpoint = self._patterns.setdefault(pattern, RoutedPattern(pattern, {}, {}))
@@ -66,7 +93,7 @@ class Router:
         return self._patterns.get(pattern)
 
     def endpoints(self) -> list[RoutedPattern]:
-        """Return all endpoints, sorted by pattern."""
+        """Return all loaded endpoints, sorted by pattern."""
         return [self._patterns[pattern] for pattern in sorted(self._patterns)]
 
     def find(self, path: str) -> Match | None:

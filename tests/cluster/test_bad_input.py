@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from registry.http import openapi
-from registry.http.app import FAMILIES
+from registry.http.app import families
 from registry.http.operations import JSON_MEDIA, matches
 from registry.http.routing import Router
 from registry.testing.process import AgentProcess, wait_until
@@ -253,7 +253,7 @@ NOT_CALLED = {"/v1/agent/leave", "/v1/agent/monitor"}
 
 ENDPOINTS = {
     endpoint.pattern: endpoint
-    for endpoint in Router(family.routes for family in FAMILIES).endpoints()
+    for endpoint in Router(family.routes for family in families()).endpoints()
     if endpoint.pattern not in NOT_CALLED
 }
 

@@ -20,8 +20,6 @@ from hashlib import blake2b
 from mimetypes import MimeTypes
 from pathlib import Path
 
-from starlette.staticfiles import StaticFiles
-
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
@@ -74,8 +72,6 @@ class _Files:
     def __init__(self, config: AgentConfig) -> None:
         self._is_ours = not config.ui_dir
         self._directory = Path(config.ui_dir or BUILT)
-        # Resolves links on each lookup, so an update may switch the directory to a new version.
-        self._files = StaticFiles(directory=self._directory, check_dir=False)
         self._path = ui_path(config).encode()
 
     async def answer(self, request: ApiRequest) -> ApiResponse:
@@ -121,8 +117,12 @@ class _Files:
 
     def _read(self, name: str) -> bytes | None:
         """Return the content of a file, or None if it does not exist inside the directory."""
+        from starlette.staticfiles import StaticFiles  # late: it would delay the agent's start
+
+        # Resolves links on each lookup, so an update may switch the directory to a new version.
+        files = StaticFiles(directory=self._directory, check_dir=False)
         try:
-            path, found = self._files.lookup_path(name)
+            path, found = files.lookup_path(name)
             return Path(path).read_bytes() if found and stat.S_ISREG(found.st_mode) else None
         except (OSError, ValueError):  # no permission, or an invalid file name
             return None
