@@ -50,3 +50,15 @@ def sync_directory(directory: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def remove_tree(directory: Path, *, ignore_errors: bool = True) -> None:
+    """Remove a directory with its content, if it exists."""
+    try:
+        if directory.exists():
+            import shutil  # late: it loads two libraries for compression
+
+            shutil.rmtree(directory, ignore_errors=ignore_errors)
+    except OSError:
+        if not ignore_errors:
+            raise

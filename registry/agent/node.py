@@ -37,7 +37,6 @@ from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.reloading import Reloader
-from registry.agent.remote_exec import RemoteExec
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.sinks import feed
@@ -302,6 +301,8 @@ class AgentNode:
                 if not config.disable_coordinates:
                     tasks.append(group.create_task(self._coordinates(own, pools).run()))
                 if not config.disable_remote_exec:
+                    from registry.agent.remote_exec import RemoteExec  # late: it is rarely on
+
                     tasks.append(group.create_task(RemoteExec(facade).run()))
                 watches.replace(loaded.watches)
                 await self._join_at_start(pools)

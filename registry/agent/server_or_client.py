@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from registry.agent.autopilot import configured_autopilot
-from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.events import ORDER, PREFIX
@@ -26,6 +25,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
 from registry.plugins import Plugins
+from registry.private_files import remove_tree
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration
 from registry.raft.messages import Peer as RaftServer
@@ -36,7 +36,6 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import Hello
-from registry.server.access.gate import Gate
 from registry.server.change_feed import RowView
 from registry.server.members import server_of, servers_of
 from registry.server.reconcile import LocalServerFacts
@@ -49,6 +48,10 @@ from registry.storage.birth import born_at
 from registry.storage.store import CachingStore, Store
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus
+
+if TYPE_CHECKING:
+    from registry.agent.client_backend import ClientBackend
+    from registry.server.access.gate import Gate
 
 logger = logging.getLogger("registry.agent")
 
@@ -129,6 +132,8 @@ class ClientRole(AgentRole):
         self._is_update_due = False
         self._is_open_unreported = not config.acl.enabled
         self.security = RpcSecurity(security_rules(config))
+        from registry.agent.client_backend import ClientBackend  # late: no server needs it
+
         self.backend = self.datacenters = ClientBackend(
             Pool(
                 Hello(datacenter=config.datacenter, node=config.node_name),
@@ -339,7 +344,7 @@ def _make_server(
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
         # If only the store was deleted, snapshots remain, perhaps from another cluster.
-        shutil.rmtree(data_dir / "raft" / "snapshots", ignore_errors=True)
+        remove_tree(data_dir / "raft" / "snapshots")
     if (config.bootstrap or config.dev_mode) and not holds_raft_state(store):
         first = Configuration((RaftServer(node_id, address),))
         bootstrap(store, first, ServerIdentity(node_id, new_cluster_id(first.servers)))
@@ -420,6 +425,8 @@ def _gate(config: AgentConfig, machine: StateMachine) -> Gate | None:
     acl = config.acl
     if not acl.enabled:
         return None
+    from registry.server.access.gate import Gate  # late: keeps the start short
+
     return Gate(
         machine,
         datacenter=config.datacenter,

@@ -205,7 +205,7 @@ class _Watch:
 
     def run(self, directories: list[Path], accepts: Callable[[object, str], bool]) -> None:
         try:
-            from watchfiles import watch  # late: an agent serves before it watches its files
+            from watchfiles import watch  # late: an agent opens its port first
 
             for changes in watch(
                 *directories,

@@ -24,13 +24,17 @@ _MODULES = [
 #: memory and time at the start. The starts of their paths -> the starts of their modules' names.
 LATE: dict[tuple[str, ...], tuple[str, ...]] = {
     ("/v1/acl/", "/v1/internal/acl/"): ("acl.",),
+    ("/v1/agent/",): ("endpoints.agent_info",),
     ("/v1/config",): ("endpoints.config_entries",),
+    ("/v1/coordinate/",): ("endpoints.coordinate",),
     ("/v1/event/",): ("endpoints.event",),
     ("/v1/internal/ui/",): ("ui.",),
     ("/v1/operator/",): ("endpoints.autopilot", "endpoints.keyring", "endpoints.operator"),
     ("/v1/query",): ("endpoints.query",),
+    ("/v1/session/",): ("endpoints.session",),
     ("/v1/snapshot",): ("endpoints.snapshot",),
     ("/v1/stream",): ("endpoints.stream",),
+    ("/v1/txn",): ("endpoints.txn",),
 }
 
 

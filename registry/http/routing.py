@@ -58,7 +58,7 @@ class Router:
                 self.add(method, pattern, route)
 
     def defer(self, starts: tuple[str, ...], load: Callable[[], list[Routes]]) -> None:
-        """Add tables that are loaded later. No other route may match a path with these starts."""
+        """Add tables for paths with these starts later. No other route may match their paths."""
         self._deferred[starts] = load
 
     async def load(self, path: str | None = None) -> bool:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import shutil
-import tempfile
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +14,7 @@ from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
 from registry.plugins.collection import Plugins
 from registry.plugins.record import PluginRecord
-from registry.private_files import make_private_directory
+from registry.private_files import make_private_directory, remove_tree
 
 if TYPE_CHECKING:
     from httpx import AsyncClient
@@ -104,6 +102,8 @@ class _Context:
     def data_dir(self) -> Path:
         if self._facts.data_dir is None:
             if self._passing_dir is None:
+                import tempfile  # late: few agents need it
+
                 self._passing_dir = Path(tempfile.mkdtemp(prefix=f"registry-{self.plugin}-"))
             return self._passing_dir
         directory = self._facts.data_dir / "plugins" / self.plugin
@@ -124,7 +124,7 @@ class _Context:
         if self._client is not None:
             await self._client.aclose()
         if self._passing_dir is not None:
-            shutil.rmtree(self._passing_dir, ignore_errors=True)
+            remove_tree(self._passing_dir)
 
 
 class Lifecycle:

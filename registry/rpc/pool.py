@@ -92,6 +92,7 @@ class Pool:
         #: All connections that have not ended, including those that the peer is about to end.
         self._connections: set[Connection] = set()
         self._tasks: asyncio.TaskGroup | None = None
+        self._connected = asyncio.Event()
         self._begun = asyncio.Event()
 
     async def run(self) -> None:
@@ -102,6 +103,9 @@ class Pool:
                 self._begun.set()
                 try:
                     while True:
+                        if not self._connections:
+                            self._connected.clear()
+                            await self._connected.wait()
                         await asyncio.sleep(self._settings.ping_interval_s)
                         self._check_connections()
                 finally:
@@ -237,6 +241,7 @@ class Pool:
         else:
             peer.missing_hellos, peer.handshake_error = 0, ""
             self._connections.add(peer.connection)
+            self._connected.set()
             waiting.set_result(peer.connection)
         finally:
             peer.dialling = None

@@ -23,13 +23,12 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import shutil
 from pathlib import Path
 
 import msgspec
 
 from registry.errors import ConfigError, StorageError
-from registry.private_files import make_private_directory
+from registry.private_files import make_private_directory, remove_tree
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration, HardState, Peer, SnapshotMeta, VotingRole
 from registry.raft.shell.disk import DiskLog, ServerIdentity
@@ -108,7 +107,7 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
         _validate(servers, log, server_id, file=str(peers))
         _recover(servers, order, log, store, machine, directory / SNAPSHOTS)
     # Snapshots from before contain the old list, so no server may receive one.
-    shutil.rmtree(directory / SNAPSHOTS, ignore_errors=True)
+    remove_tree(directory / SNAPSHOTS)
     peers.unlink()
     return is_new
 

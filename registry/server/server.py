@@ -26,7 +26,6 @@ from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
 from registry.server.access.bound import BoundBackend
 from registry.server.access.calls import answer_checked
-from registry.server.access.gate import Gate
 from registry.server.access.mixed import OtherGates
 from registry.server.access.writes import propose_checked
 from registry.server.answers import ANSWERS
@@ -77,6 +76,7 @@ from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
 
 if TYPE_CHECKING:
+    from registry.server.access.gate import Gate
     from registry.server.acl.secondary import SecondaryAcl
     from registry.server.login.logins import Logins
 

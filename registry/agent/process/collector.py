@@ -53,8 +53,12 @@ class FullCollections:
         gc.set_threshold(YOUNG_OBJECTS_MAX, 0, _NEVER)
 
 
+def collect_new_objects_only() -> None:
+    """Scan each object only once while modules load. That frees most of the garbage of imports."""
+    gc.set_threshold(YOUNG_OBJECTS_MAX // 4, _NEVER, _NEVER)
+
+
 def start_collector() -> None:
-    """Switch the collector on. Call this once, when the modules of the agent are loaded."""
+    """Apply the settings above. Call this once, when the modules of the agent are loaded."""
     gc.freeze()
     gc.callbacks.append(FullCollections())
-    gc.enable()

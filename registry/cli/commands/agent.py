@@ -13,15 +13,16 @@ sockets. From then on clients wait for an answer instead of being refused
 from __future__ import annotations
 
 import atexit
-import gc
 import os
 import sys
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from registry.cli.command import CommandError, Invocation, command
 from registry.errors import ConfigError, RegistryError
 from registry.goflags import HelpWanted
+from registry.libraries import defer_package
 
 if TYPE_CHECKING:
     from registry.agent.process.listening import OpenSockets
@@ -33,9 +34,9 @@ def agent(call: Invocation) -> int:
     """Runs an agent in the foreground."""
     status_of_run: list[int] = []
     atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
-    # Imported modules are never garbage, and scanning them again and again takes time. `run_agent`
-    # switches the collector on when all modules are imported.
-    gc.disable()
+    from registry.agent.process.collector import collect_new_objects_only
+
+    collect_new_objects_only()
     from registry.agent.process.listening import early_sockets
     from registry.agent.process.startup import read_startup
 
@@ -58,6 +59,11 @@ def agent(call: Invocation) -> int:
 
 def _run(startup: AgentStartup, sockets: OpenSockets) -> int:
     """Import the rest of the program while clients already connect, and run the agent."""
+    defer_package("uvicorn", Config="config", Server="server")
+    defer_package("watchfiles", watch="main")
+    if startup.loaded.paths:
+        # This import needs much memory for a moment. Coming first, the other modules reuse it.
+        import_module("watchfiles.main")
     from registry.agent.node import FrontEnds
     from registry.agent.process.main import run_agent
     from registry.dns import DnsServer

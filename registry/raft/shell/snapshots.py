@@ -22,7 +22,6 @@ import io
 import os
 import re
 import secrets
-import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -31,7 +30,7 @@ from typing import BinaryIO
 import msgspec
 
 from registry.errors import Corrupt, DiskFull, RemoteProtocolError, StorageError
-from registry.private_files import make_private_directory
+from registry.private_files import make_private_directory, remove_tree
 from registry.raft.messages import SnapshotMeta
 from registry.storage.wal import sync_directory
 
@@ -163,7 +162,7 @@ class FileSnapshots(SnapshotStore):
             for entry in sorted(root.iterdir()):
                 if entry.name.startswith((_BUILDING, _INCOMING)):
                     # An incomplete snapshot: its transfer or its writing will start again.
-                    shutil.rmtree(entry)
+                    remove_tree(entry, ignore_errors=False)
                 elif (meta := _read_meta(entry)) is not None:
                     self.metas[meta.id] = meta
         except OSError as error:
@@ -175,6 +174,8 @@ class FileSnapshots(SnapshotStore):
         if not _ID.fullmatch(meta.id):
             raise RemoteProtocolError(f"{meta.id!r} cannot be the id of a snapshot")
         with _translated("receive", meta.id):
+            import shutil  # late: as in `remove_tree`
+
             free = shutil.disk_usage(self._root).free
         # Twice its size: it is also copied into the store, before the old state can be deleted.
         if free < 2 * meta.size + _RESERVE_BYTES:
@@ -191,7 +192,7 @@ class FileSnapshots(SnapshotStore):
 
     def drop(self, snapshot_id: str) -> None:
         if self.metas.pop(snapshot_id, None) is not None:
-            shutil.rmtree(self._root / snapshot_id, ignore_errors=True)
+            remove_tree(self._root / snapshot_id)
 
     def keep(self, meta: SnapshotMeta, file: BinaryIO) -> None:
         path, target = Path(file.name).parent, self._root / meta.id
@@ -203,13 +204,13 @@ class FileSnapshots(SnapshotStore):
             meta_file.flush()
             os.fsync(meta_file.fileno())
         sync_directory(path)
-        shutil.rmtree(target, ignore_errors=True)  # an older copy of the same snapshot may exist
+        remove_tree(target)  # an older copy of the same snapshot may exist
         path.rename(target)
         sync_directory(self._root)
 
     def discard(self, file: BinaryIO) -> None:
         super().discard(file)
-        shutil.rmtree(Path(file.name).parent, ignore_errors=True)
+        remove_tree(Path(file.name).parent)
 
     def _open(self, snapshot_id: str) -> BinaryIO:
         return (self._root / snapshot_id / "state.bin").open("rb")

@@ -18,7 +18,6 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, lru_cache
-from importlib.resources import files
 from typing import TYPE_CHECKING, Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -149,6 +148,8 @@ def _syntax_error(problem: Any) -> str:
 @cache
 def _parser() -> Lark:
     """Create the parser when the first filter arrives: most agents never need it."""
+    from importlib.resources import files
+
     from lark import Lark
 
     grammar = files(__package__).joinpath("filter.lark").read_text("utf-8")

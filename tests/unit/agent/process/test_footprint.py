@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
+import subprocess
 import sys
 from contextlib import closing
+from importlib.metadata import entry_points
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,10 +21,60 @@ from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, StorageError
 from registry.plugins import Plugins
+from registry.plugins.discovery import GROUP, may_be_installed
 from registry.state.regexp import Pattern
 from registry.storage.rocks import RocksStore
+from registry.testing.in_process import agent_in_process
+from registry.testing.process import AgentProcess
 from registry.values.durations import SECOND
 from support.swim import SwimPool
+
+#: Modules that a server without security, checks and plugins does not need.
+UNUSED = {
+    "anyio._backends", "argparse", "click", "cryptography", "dns.name", "grpc", "html",
+    "http.client", "httpx", "jwt", "lark", "multiprocessing", "psutil", "re2",
+    "registry.dns.resolver", "registry.http.acl.views", "registry.http.openapi",
+    "registry.server.access.gate", "starlette.responses", "tarfile",
+}  # fmt: skip
+
+
+def test_a_plain_agent_loads_no_large_library(tmp_path: Path) -> None:
+    agent = AgentProcess(tmp_path, prefix=("env", "PYTHONVERBOSE=1"))
+    try:
+        assert agent.start().client.kv_put("a", b"b")
+    finally:
+        agent.kill()
+    loaded = set(re.findall(r"import '([\w.]+)' #", agent.log_path.read_text()))
+    assert "rocksdict" in loaded
+    unused = UNUSED if entry_points(group=GROUP) else {*UNUSED, "importlib.metadata", "shutil"}
+    assert not loaded & unused
+
+
+def test_a_deferred_package_is_completed_for_other_users() -> None:
+    program = """
+import sys
+from registry.libraries import defer_package
+defer_package("json", JSONEncoder="encoder", dumps="moved")
+from json import JSONEncoder
+assert "json.decoder" not in sys.modules
+import json
+assert json.dumps(json.loads("[1]")) == "[1]" and not hasattr(json, "nothing")
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("group", [GROUP, "registry_other"])
+@pytest.mark.parametrize("folder", ["a-1.dist-info", "A.egg-info", "EGG-INFO"])
+def test_the_search_for_plugins_is_skipped_only_without_any(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str, folder: str
+) -> None:
+    info = tmp_path / "a-1.egg" / folder
+    info.mkdir(parents=True)
+    (info / "METADATA").write_text("Name: a\n")
+    (info / "entry_points.txt").write_text(f"[{group}]\na = a\n")
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "path", [str(tmp_path / "missing"), str(info.parent)])
+        assert may_be_installed() == bool(entry_points(group=GROUP)) == (group == GROUP)
 
 
 @pytest.mark.parametrize(("members", "timers_max"), [(1, 6), (3, 70)])
@@ -69,3 +124,22 @@ def test_a_failed_import_of_re2_is_no_refusal(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setitem(sys.modules, "re2", None)
     with pytest.raises(StorageError, match="google-re2"):
         Pattern("a")
+
+
+async def test_an_idle_agent_has_few_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = asyncio.get_running_loop()
+    call_at, fired = loop.call_at, []
+
+    def counted(when: float, callback: Any, *arguments: Any, **options: Any) -> Any:
+        def fire() -> None:
+            fired.append(callback)
+            callback(*arguments)
+
+        return call_at(when, fire, **options)
+
+    monkeypatch.setattr(loop, "call_at", counted)
+    async with agent_in_process() as agent:
+        await agent.http.put("/v1/kv/a")
+        fired.clear()
+        await asyncio.sleep(1)  # the period to observe; a busy machine only lowers the count
+        assert len(fired) < 10
