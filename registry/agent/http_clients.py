@@ -8,8 +8,9 @@ import re
 import socket
 import ssl
 from contextlib import aclosing
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from registry.agent.output import OutputTail
 from registry.config.tls import load_authorities
@@ -28,8 +29,7 @@ _PLAIN_HTTP = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_F
 _ERRNO = re.compile(r"\[Errno (\d+)\]")
 
 
-@dataclass(frozen=True, slots=True)
-class ClientTls:
+class ClientTls(msgspec.Struct, frozen=True):
     """The files of the agent's certificate, for `enable_agent_tls_for_checks`; "" = not set."""
 
     ca_file: str = ""

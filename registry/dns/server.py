@@ -14,8 +14,9 @@ import socket
 import struct
 import sys
 from collections import deque
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
@@ -226,8 +227,7 @@ class DnsServer:
         return True
 
 
-@dataclass(frozen=True, slots=True)
-class _Datagram:
+class _Datagram(msgspec.Struct, frozen=True):
     packet: bytes
     client: tuple[Any, ...]
     listener: socket.socket

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import posixpath
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from urllib.parse import quote
 
 import msgspec
@@ -24,8 +23,7 @@ METHOD_ORDER = ("GET", "POST", "PUT", "DELETE")
 _SAFE_IN_PATH = "$&+,/:;=@~"
 
 
-@dataclass(frozen=True, slots=True)
-class RoutedPattern:
+class RoutedPattern(msgspec.Struct, frozen=True):
     """One pattern: its handlers and descriptions by method, and the value of `Allow`."""
 
     pattern: str

@@ -6,8 +6,9 @@ Source: gossip.md, section 12.3.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import TypeAlias
+
+import msgspec
 
 from registry.membership.agent_tags import UNIQUE_IDS_SINCE, build_of, is_client, read_server
 from registry.values.members import Member, MemberStatus
@@ -16,8 +17,7 @@ from registry.values.members import Member, MemberStatus
 MergeRules: TypeAlias = Callable[[Sequence[Member]], str | None]
 
 
-@dataclass(frozen=True, kw_only=True)
-class LanRules:
+class LanRules(msgspec.Struct, frozen=True, kw_only=True):
     """Accepts agents of one datacenter and segment. Two agents must not have the same id."""
 
     name: str

@@ -8,11 +8,12 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import ModuleType
+
+import msgspec
 
 from registry.errors import ConfigError
 
@@ -22,8 +23,7 @@ GROUP = "registry"
 _ENTRY_POINTS = "entry_points.txt"
 
 
-@dataclass(frozen=True, slots=True)
-class FoundPlugin:
+class FoundPlugin(msgspec.Struct, frozen=True):
     """A plugin that was found but not loaded yet."""
 
     name: str

@@ -6,9 +6,10 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
@@ -29,8 +30,7 @@ STOP_LIMIT_S = 5.0
 START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
 
 
-@dataclass(frozen=True, slots=True)
-class AgentFacts:
+class AgentFacts(msgspec.Struct, frozen=True):
     """Facts about the agent that plugins can read."""
 
     node_name: str

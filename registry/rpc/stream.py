@@ -24,7 +24,6 @@ from __future__ import annotations
 
 import enum
 import struct
-from dataclasses import dataclass
 
 import msgspec
 
@@ -144,8 +143,7 @@ _ALLOWED_FIRST: dict[Side, tuple[type[Frame], ...]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class ConnectionLimits:
+class ConnectionLimits(msgspec.Struct, frozen=True):
     """Limits for one connection."""
 
     #: The largest frame that an acceptor sends. A listing is one frame, so this limits its size.

@@ -77,29 +77,25 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     peers_settled: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Wait:
+class Wait(msgspec.Struct, frozen=True):
     """Try again later."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class Conflict:
+class Conflict(msgspec.Struct, frozen=True):
     """Servers were started with settings that contradict each other. An operator must act."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class Join:
+class Join(msgspec.Struct, frozen=True):
     """A cluster with this id exists. Its leader will add this server."""
 
     cluster_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class Create:
+class Create(msgspec.Struct, frozen=True):
     """Create a cluster: write this configuration as the first log entry."""
 
     configuration: Configuration

@@ -13,7 +13,6 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
@@ -95,8 +94,7 @@ REMOVAL_LIMIT_S = 5.0
 _PREPARED_COMMANDS: Final = frozenset({*RESTORE_COMMANDS, Register, Deregister})
 
 
-@dataclass(frozen=True, slots=True)
-class ServerSettings:
+class ServerSettings(msgspec.Struct, frozen=True):
     """The settings of a server, apart from its store. Times in seconds."""
 
     facts: LocalServerFacts

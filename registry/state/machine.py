@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cache
 from types import ModuleType
 from typing import Any, Final, Protocol, Union
@@ -217,8 +216,7 @@ class LogEntry(Protocol):
 COMMAND: Final = 0
 
 
-@dataclass(frozen=True, slots=True)
-class ApplyFailure:
+class ApplyFailure(msgspec.Struct, frozen=True):
     """A committed command that raised an exception or was skipped. It changed nothing."""
 
     index: int

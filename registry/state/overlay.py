@@ -16,8 +16,9 @@ from __future__ import annotations
 import bisect
 import heapq
 from collections.abc import Iterator
-from dataclasses import dataclass
 from itertools import islice
+
+import msgspec
 
 from registry.storage.store import Batch, Reader
 
@@ -184,8 +185,7 @@ class Overlay:
         return batch
 
 
-@dataclass(frozen=True, slots=True)
-class DeletedRange:
+class DeletedRange(msgspec.Struct, frozen=True):
     """A deleted range. `pairs` returns its old content.
 
     That is the store as it was before the batch is written, with the changes of earlier commands in

@@ -37,12 +37,12 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from dataclasses import dataclass
 from itertools import count, islice
 from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
+import msgspec
 from rocksdict import (
     AccessType,
     BlockBasedOptions,
@@ -212,8 +212,7 @@ def _prepare(directory: Path, *, read_only: bool) -> None:
         raise PermissionError(13, "Permission denied")
 
 
-@dataclass(frozen=True, slots=True)
-class _Opening:
+class _Opening(msgspec.Struct, frozen=True):
     """One attempt to open a directory, with the recovery described at the top of this file."""
 
     directory: Path

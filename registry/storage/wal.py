@@ -25,8 +25,9 @@ import struct
 import zlib
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
+
+import msgspec
 
 from registry.storage.keys import decode_u64, encode_u64
 
@@ -47,8 +48,7 @@ _length_and_type = struct.Struct("<HB").unpack_from
 _sequence_and_count = struct.Struct("<QI").unpack
 
 
-@dataclass(frozen=True, slots=True)
-class LogContent:
+class LogContent(msgspec.Struct, frozen=True):
     """The complete batches of one log file.
 
     `end` is the offset after the last one. `first` is the sequence number of its first operation,
@@ -62,8 +62,7 @@ class LogContent:
     whole: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Tear:
+class Tear(msgspec.Struct, frozen=True):
     """The position where the logs stop being valid: in `path` at `end`, with `later` logs after it.
 
     `reached` is the last sequence number before it, None if no log has a batch before it.

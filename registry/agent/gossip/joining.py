@@ -12,7 +12,8 @@ import asyncio
 import logging
 import random
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from registry.agent.facade import Membership
 from registry.config.values import AgentConfig
@@ -36,8 +37,7 @@ class JoinFailed(Unavailable):
     """None of the configured addresses could be joined."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinPlan:
+class JoinPlan(msgspec.Struct, frozen=True):
     """The join settings of one pool."""
 
     wan: bool

@@ -13,9 +13,10 @@ import os
 import socket
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeAlias
+
+import msgspec
 
 from registry.agent.process.host import socket_owner
 from registry.config.values import AgentConfig, UnixSockets
@@ -31,8 +32,7 @@ _REASONS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class ListenAddress:
+class ListenAddress(msgspec.Struct, frozen=True):
     """A listener: an IP address and port, or `unix://PATH`."""
 
     address: str

@@ -9,8 +9,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
@@ -27,8 +28,7 @@ logger = logging.getLogger("registry.agent")
 Render = Callable[[str, Any], bytes]
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Watch:
+class Watch(msgspec.Struct, frozen=True, eq=False):
     """A valid watch with its handler."""
 
     definition: WatchDefinition

@@ -54,8 +54,7 @@ class IntentKind(enum.Enum):
     LEAVE = "leave"
 
 
-@dataclass(slots=True, frozen=True)
-class Intent:
+class Intent(msgspec.Struct, frozen=True):
     kind: IntentKind
     l_time: int
     heard_at_ms: int

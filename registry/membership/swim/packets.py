@@ -14,7 +14,6 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
 import msgspec
 
@@ -79,8 +78,7 @@ class OuterLayerError(RemoteProtocolError):
     """A layer around a stream's message cannot be removed. The sender gets this text as reply."""
 
 
-@dataclass(frozen=True, slots=True)
-class Envelope:
+class Envelope(msgspec.Struct, frozen=True):
     """Adds and removes the layers, as configured for this node.
 
     The two switches turn on encryption in a running pool. First all nodes get keys with both

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import msgspec
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RaftSettings:
+class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Timing and limits (consensus.md, section 17)."""
 
     election_timeout_ms: int = 5000
