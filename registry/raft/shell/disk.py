@@ -414,7 +414,8 @@ def stored_identity(reader: Reader) -> ServerIdentity | None:
 
 def holds_raft_state(store: Store) -> bool:
     """Whether this store has ever been part of a cluster."""
-    return not DiskLog(store).is_empty
+    # Look for one entry first, because `DiskLog` reads and verifies all of them.
+    return bool(list(store.scan(_LOG, _LOG_STOP, limit=1))) or not DiskLog(store).is_empty
 
 
 def bootstrap(store: Store, configuration: Configuration, identity: ServerIdentity) -> None:
