@@ -15,7 +15,7 @@ from support.bench.lag import LagTrace, summarize
 from support.bench.results import RATE, BenchRow
 from support.bench.scale import ScaleRows
 from support.bench.workloads import WORKLOADS, Round, Workload
-from support.bench.wrk import request_rate
+from support.bench.wrk import run_wrk
 
 _HELLO_S = 1
 
@@ -56,7 +56,7 @@ class BenchRun:
         for _ in range(self.rounds):
             ours.append(figure(OURS))
             if workload.unit == RATE:
-                hello.append(request_rate(self._hello_url, _HELLO_S))
+                hello.append(run_wrk(self._hello_url, _HELLO_S).rate)
             for label in list(working):
                 try:
                     others[label].append(figure(working[label]))
@@ -69,7 +69,7 @@ class BenchRun:
     @cached_property
     def _hello_url(self) -> str:
         url = self.stack.enter_context(hello_server())
-        request_rate(url, _HELLO_S)  # the first requests are slower, which would flatter us
+        run_wrk(url, _HELLO_S)  # the first requests are slower, which would flatter us
         return url
 
     @cached_property

@@ -17,7 +17,7 @@ from support.bench.growth import Side, Turns, growth
 from support.bench.lag import LagTrace, summarize
 from support.bench.results import RATE, BenchRow
 from support.bench.workloads import mixed_script
-from support.bench.wrk import CONNECTIONS, request_rate
+from support.bench.wrk import CONNECTIONS, run_wrk
 
 #: The sizes of the small agents. A turn uses this many different items, also on the large agent.
 KEYS, SERVICES, WATCHERS = 1000, 10, 100
@@ -132,9 +132,10 @@ def _pause(name: str, side: Side, work: Callable[[], object]) -> BenchRow:
         with lag_measured([side.agent], traces):
             work()
 
-    rate = request_rate(side.agent.url, _SNAPSHOT_S_MAX, mixed_script(side.size), during=measured)
+    load = run_wrk(side.agent.url, _SNAPSHOT_S_MAX, mixed_script(side.size), during=measured)
     (trace,) = traces
-    detail = f"{side.size:,} keys in {trace.duration_ms / 1000:.1f} s, at {rate:,.0f} {RATE}"
+    detail = f"{side.size:,} keys in {trace.duration_ms / 1000:.1f} s, at {load.rate:,.0f} {RATE}"
+    detail += f"; slowest request {load.slowest_ms:,.0f} ms"
     return BenchRow(name, "ms", [max(trace.late_ms)], lag=summarize(traces), detail=detail)
 
 

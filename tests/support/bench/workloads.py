@@ -19,7 +19,7 @@ from support.bench.agents import HOST, BenchAgent, lag_measured
 from support.bench.connections import connected, exchange, get, registration, transactions
 from support.bench.lag import LagTrace
 from support.bench.results import RATE
-from support.bench.wrk import CONNECTIONS, request_rate
+from support.bench.wrk import CONNECTIONS, run_wrk
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,7 @@ def _rate(
             prepare(run.agents[0])
         url = run.agents[1 if follower else 0].url + path
         with lag_measured(run.agents, run.traces):
-            return request_rate(url, run.seconds, script, connections)
+            return run_wrk(url, run.seconds, script, connections).rate
 
     return Workload(RATE, measure, servers)
 

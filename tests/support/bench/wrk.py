@@ -7,25 +7,34 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Callable
+from dataclasses import dataclass
 
 CONNECTIONS = 64
 
+_REPORT = '\ndone = function(summary, latency) print("Slowest: " .. latency.max) end'
 
-def request_rate(
+
+@dataclass(frozen=True, slots=True)
+class WrkReport:
+    rate: float  # requests per second
+    slowest_ms: float
+
+
+def run_wrk(
     url: str,
     seconds: int,
     script: str = "",
     connections: int = CONNECTIONS,
     *,
     during: Callable[[], object] | None = None,
-) -> float:
-    """Return the requests per second. Raises RuntimeError if any request fails.
+) -> WrkReport:
+    """Send requests for this time. Raises RuntimeError if any request fails.
 
     `script` is Lua code that makes the requests. With `during`, the load ends when it returns.
     """
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "10s"]
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
-        file.write(script)
+        file.write(script + _REPORT)
         file.flush()
         with subprocess.Popen(
             [*command, "-s", file.name, url],
@@ -44,4 +53,4 @@ def request_rate(
     # After a mistake in the script, wrk complains and then sends plain requests.
     if complaints or not rate or "Non-2xx" in printed or "Socket errors" in printed:
         raise RuntimeError(f"errors under load:\n{complaints}{printed}")
-    return rate
+    return WrkReport(rate, float(printed.rpartition("Slowest: ")[2]) / 1000)
