@@ -59,7 +59,7 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     add("--only", type=_names, default=NAMES, metavar="ROWS", help="for example kv_get,trio_*")
     add("--skip", type=_names, default=[], metavar="ROWS", help="leave these rows out")
     add("--rounds", type=_positive, default=3, help="rounds of each workload (default: 3)")
-    add("--seconds", type=_positive, default=2, help="duration of a round (default: 2)")
+    add("--seconds", type=_positive, default=4, help="duration of a round (default: 4)")
     vs = "also measure this program; can be repeated, the peer first"
     add("--vs", type=_program, action="append", default=[], metavar="[LABEL=]COMMAND", help=vs)
     add("--out", type=Path, default=Path("build/bench"), metavar="DIR", help="default: build/bench")
