@@ -50,7 +50,7 @@ async def _read_parts(file: IO[bytes]) -> AsyncIterator[bytes]:
         while piece := await asyncio.to_thread(file.read, _BUFFER_BYTES):
             yield piece
     finally:
-        file.close()
+        await asyncio.to_thread(file.close)  # deleting a large file takes time
 
 
 @routes.put("/v1/snapshot", DATACENTER, _STALE, _FILE, _BAD_ROW, _CORRUPT, _OVERTAKEN)
