@@ -30,6 +30,7 @@ import msgspec
 import uvicorn
 from starlette.types import Message
 
+from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
 from registry.http.api import TEXT_TYPE, ApiResponse
 from registry.http.formatting import STATUS_LINES, encode_head
 from registry.http.pipeline import IncomingRequest, RequestPipeline
@@ -110,6 +111,7 @@ class TurnQueue:
     def __init__(self) -> None:
         self._count = 0  # of this turn
         self._waiting: deque[Callable[[], object]] = deque()
+        self._since_collection = 0
 
     def run(self, step: Callable[[], object]) -> None:
         """Call `step` now, or in a later turn if this one is full. The order is kept."""
@@ -122,6 +124,10 @@ class TurnQueue:
             step()
 
     def _next_turn(self) -> None:
+        self._since_collection += min(self._count, STARTS_PER_TURN)
+        if self._since_collection >= REQUESTS_PER_COLLECTION:
+            self._since_collection = 0
+            collect_after_requests()
         self._count = 0
         for _ in range(min(len(self._waiting), STARTS_PER_TURN)):
             self.run(self._waiting.popleft())

@@ -18,7 +18,7 @@ import time
 from collections.abc import Mapping
 
 #: A collection starts when the number of objects has grown by this much. The requests in progress
-#: usually have fewer objects, so a steady load starts no collection.
+#: usually have fewer objects, so a steady load does not reach it.
 YOUNG_OBJECTS_MAX = 10_000
 
 #: A full collection is due when the number of memory blocks has doubled, and has grown by at least
@@ -27,6 +27,9 @@ GROWTH_BLOCKS_MIN = 1_000_000
 
 #: It is also due after this time, because a few blocks of garbage may hold large values.
 FULL_INTERVAL_S = 600.0
+
+#: A collection also starts after this number of requests. A blocking one leaves about 40 objects.
+REQUESTS_PER_COLLECTION = 500
 
 _NEVER = 2**31 - 1
 _OLDEST_GENERATION = 2
@@ -51,6 +54,17 @@ class FullCollections:
         self._due_blocks = blocks + max(blocks, GROWTH_BLOCKS_MIN)
         self._due_s = time.monotonic() + FULL_INTERVAL_S
         gc.set_threshold(YOUNG_OBJECTS_MAX, 0, _NEVER)
+
+
+def collect_after_requests() -> None:
+    """Scan the new objects, even if requests have freed as many as they have created.
+
+    Python counts only the difference. So all kept answers or all watchers could be replaced without
+    a collection, and the next one would scan them at once: 45 ms for a full table of answers.
+    """
+    # This resets Python's count, so Python might never start a full collection that is due.
+    is_full_due = gc.get_threshold()[_OLDEST_GENERATION] == 0
+    gc.collect(_OLDEST_GENERATION if is_full_due else _OLDEST_GENERATION - 1)
 
 
 def collect_new_objects_only() -> None:
