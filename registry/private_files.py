@@ -36,11 +36,16 @@ def open_private(path: str, flags: int) -> int:
 def replace_private_file(path: Path, content: bytes) -> None:
     """Replace the file atomically: after a crash it has the old or the new content."""
     beside = path.with_suffix(".tmp")
-    with open(beside, "wb", opener=open_private) as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    beside.replace(path)
+    try:
+        with open(beside, "wb", opener=open_private) as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        beside.replace(path)
+    except OSError:
+        with contextlib.suppress(OSError):
+            beside.unlink()  # it may have secrets, and the last free space of the disk
+        raise
 
 
 def sync_directory(directory: Path) -> None:

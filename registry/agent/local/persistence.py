@@ -27,6 +27,7 @@ from typing import TypeVar
 
 import msgspec
 
+from registry.agent.clock import Clock, pause
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
@@ -39,6 +40,9 @@ T = TypeVar("T", bound=msgspec.Struct)
 R = TypeVar("R")
 
 _DISK_FULL = 28, 122  # ENOSPC, EDQUOT
+
+#: Replaced and removed definitions, with their secrets, leave the disk after this time.
+ERASE_AFTER_S = 60.0
 
 _REGISTRATIONS = "registrations"
 #: The kinds of records, and the directories in which earlier versions stored them.
@@ -117,6 +121,7 @@ class Persistence:
         # reports, at most one write runs and one entry waits.
         self._pending_states: dict[str, TtlState | None] = {}
         self._pending = asyncio.Event()
+        self._saved = asyncio.Event()
 
     async def load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
         """Return everything that can be decoded; the rest is logged and kept.
@@ -152,6 +157,7 @@ class Persistence:
         """Store changes with one sync. They are durable on return. Raises `StorageError`."""
         if self._is_stored and changes:
             await self._in_thread(lambda: self._append(changes))
+            self._saved.set()
 
     def _append(self, changes: Sequence[EncodedRecords]) -> None:
         with _storage_errors("write", self._file.path):
@@ -183,8 +189,20 @@ class Persistence:
             await self._pending.wait()
             await self._flush()
 
+    async def erase_old_values(self, clock: Clock) -> None:
+        """Rewrite the file some time after a definition is replaced or removed, until cancelled."""
+        while True:
+            self._saved.clear()
+            if self._file.has_old_values:
+                await pause(clock, ERASE_AFTER_S)
+                await self._in_thread(self._file.try_rewrite)
+            else:
+                await self._saved.wait()
+
     async def aclose(self) -> None:
         await self._flush()
+        if self._file.has_old_values:
+            await self._in_thread(self._file.try_rewrite)
         if self._is_stored:
             self._thread.submit(self._file.close)
         self._thread.shutdown(wait=False)

@@ -4,8 +4,9 @@ Each line is one change: a list of `[kind, id, value]`. The last value of a reco
 removes it. A crash can cut off the last line. That change was never acknowledged, and is ignored.
 
 The file is rewritten with only the current records when it has doubled, so the cost of a change
-does not depend on the number of records. It is also rewritten before the first change of a process
-and after a failed write, so that no line follows an incomplete one.
+does not depend on the number of records.
+
+Zeros follow the last line. Only removals may use them up, so that they succeed on a full disk.
 """
 
 from __future__ import annotations
@@ -25,6 +26,11 @@ logger = logging.getLogger("registry.agent")
 #: A smaller file is not rewritten: that takes two more syncs and saves little.
 REWRITE_BYTES_MIN = 256 * 1024
 
+#: The zeros that are kept for removals: enough for several hundred services with their checks.
+RESERVE_BYTES = 64 * 1024
+
+_REMOVAL_END = b",null]"
+
 #: Records by kind and id, each as `encode_record` returns it.
 EncodedRecords = Mapping[tuple[str, str], bytes]
 
@@ -43,17 +49,24 @@ class RecordFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        #: Whether the file still has values that were replaced or removed. They may be secrets.
+        self.has_old_values = False
         self._records: dict[tuple[str, str], bytes] = {}
         self._damaged: list[bytes] = []
         self._descriptor: int | None = None
-        self._size_bytes = self._rewrite_at_bytes = 0
+        self._size_bytes = self._rewrite_at_bytes = 0  # of the complete lines
+        self._capacity_bytes = 0  # with the zeros
 
     def read(self) -> None:
         """Read the file, if it exists. Damaged lines are logged and kept."""
         try:
-            *lines, _incomplete = self.path.read_bytes().split(b"\n")
+            *lines, rest = self.path.read_bytes().split(b"\n")
         except FileNotFoundError:
             return
+        self._size_bytes = sum(map(len, lines)) + len(lines)
+        if rest.strip(b"\0"):
+            logger.warning("the last line is incomplete, it is dropped: file=%s", self.path)
+            self.has_old_values = True
         for number, line in enumerate(lines, 1):
             try:
                 self.update({each[:2]: encode_record(*each) for each in _decode_line(line)})
@@ -70,28 +83,52 @@ class RecordFile:
     def update(self, change: EncodedRecords) -> None:
         """Change records in memory. The next `rewrite` stores them."""
         for key, record in change.items():
-            if record.endswith(b",null]"):
+            if self._records.get(key, record) != record:
+                self.has_old_values = True
+            if record.endswith(_REMOVAL_END):
                 self._records.pop(key, None)
             else:
                 self._records[key] = record
 
     def append(self, changes: Sequence[EncodedRecords]) -> None:
         """Store the changes. They are durable on return. After an error they have no effect."""
-        if self._descriptor is None or self._size_bytes >= self._rewrite_at_bytes:
-            self.rewrite()
-        assert self._descriptor is not None, "`rewrite` opens the file"
-        lines = rest = b"".join([b"[%b]\n" % b",".join(change.values()) for change in changes])
+        if self._size_bytes >= self._rewrite_at_bytes:
+            self.try_rewrite()
+        lines = b"".join([b"[%b]\n" % b",".join(change.values()) for change in changes])
+        end = self._size_bytes + len(lines)
         try:
-            while rest:
-                rest = rest[os.write(self._descriptor, rest) :]
+            if self._descriptor is None:
+                self._open()
+            if end + RESERVE_BYTES > self._capacity_bytes and not _only_remove(changes):
+                missing = end + 2 * RESERVE_BYTES - self._capacity_bytes
+                self._write(bytes(missing), self._capacity_bytes)
+            self._write(lines, self._size_bytes)
         except OSError:
             with suppress(OSError):
-                os.ftruncate(self._descriptor, self._size_bytes)
+                self._open()  # erases the lines
             self.close()
             raise
-        self._size_bytes += len(lines)
+        self._size_bytes = end
         for change in changes:
             self.update(change)
+
+    def _open(self) -> None:
+        """Open the file, and erase all that a crash or a failed write left after the last line."""
+        self.close()
+        # With O_DSYNC a write includes its sync. After each system call, this thread has to wait
+        # for the interpreter lock.
+        self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_DSYNC, 0o600)
+        self._capacity_bytes = os.fstat(self._descriptor).st_size
+        rest = os.pread(self._descriptor, self._capacity_bytes, self._size_bytes)
+        self._write(bytes(len(rest.rstrip(b"\0"))), self._size_bytes)
+        sync_directory(self.path.parent)
+
+    def _write(self, data: bytes, offset: int) -> None:
+        assert self._descriptor is not None, "the file is open"
+        while data:
+            written = os.pwrite(self._descriptor, data, offset)
+            data, offset = data[written:], offset + written
+        self._capacity_bytes = max(self._capacity_bytes, offset)
 
     def rewrite(self) -> None:
         """Replace the file atomically by one that has only the current records."""
@@ -100,15 +137,25 @@ class RecordFile:
         if self._records:
             content += b"[%b]\n" % b"]\n[".join(self._records.values())
         make_private_directory(self.path.parent)
-        replace_private_file(self.path, content)
-        sync_directory(self.path.parent)
-        # With O_DSYNC a write includes its sync. After each system call, this thread has to wait
-        # for the interpreter lock.
-        self._descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_DSYNC)
+        replace_private_file(self.path, content + bytes(2 * RESERVE_BYTES))
         self._size_bytes = len(content)
         self._rewrite_at_bytes = max(2 * len(content), REWRITE_BYTES_MIN)
+        sync_directory(self.path.parent)
+        self.has_old_values = False
+
+    def try_rewrite(self) -> None:
+        """Like `rewrite`, but an error is only logged: the old file can still take changes."""
+        try:
+            self.rewrite()
+        except OSError as problem:
+            logger.warning("cannot rewrite a file: file=%s error=%s", self.path, problem)
+            self._rewrite_at_bytes = 2 * self._size_bytes
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             os.close(descriptor)
+
+
+def _only_remove(changes: Sequence[EncodedRecords]) -> bool:
+    return all(record.endswith(_REMOVAL_END) for change in changes for record in change.values())

@@ -207,6 +207,7 @@ class LocalState:
                 group.create_task(self._scheduler.run())
                 group.create_task(reap(self))
                 group.create_task(self._persistence.run())
+                group.create_task(self._persistence.erase_old_values(self.clock))
         finally:
             await self.http_clients.aclose()
             await self._persistence.aclose()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from registry.agent.local.persistence import (
+    ERASE_AFTER_S,
     StoredCheck,
     StoredService,
     _write_files,
@@ -252,3 +253,20 @@ async def test_an_unreadable_file_prevents_the_start(tmp_path: Path, clock: Manu
     (tmp_path / "registrations").mkdir()
     with pytest.raises(StorageError, match=r"cannot read .*registrations"):
         await restarted(clock, tmp_path)
+
+
+async def test_old_tokens_leave_the_disk(tmp_path: Path, clock: ManualClock) -> None:
+    path = tmp_path / "registrations"
+    crashed = await restarted(clock, tmp_path)
+    await crashed.add_service(service("web", token="token-0"))
+    await crashed.add_service(service("web", token="token-1"))
+    local = await restarted(clock, tmp_path)
+    async with running(local):
+        for number in range(2):
+            await clock.advance(0)
+            await clock.advance(ERASE_AFTER_S)
+            await local.add_check(ttl("a"))  # waits for the thread
+            assert b"token-%d" % number not in path.read_bytes()
+            await local.add_service(service("web", token=f"token-{number + 2}"))
+        await local.remove_service("web")
+    assert b"token-" not in path.read_bytes()

@@ -33,7 +33,7 @@ def stored(path: Path) -> dict[str, int]:
 
 def test_a_crash_keeps_whole_changes(path: Path) -> None:
     opened(path).append([change(a=1, b=2), change(a=None, c=3)])
-    content = path.read_bytes()
+    content = path.read_bytes().rstrip(b"\0")
     assert stored(path) == {"b": 2, "c": 3}
     for size in range(len(content)):
         path.write_bytes(content[:size])
@@ -43,16 +43,16 @@ def test_a_crash_keeps_whole_changes(path: Path) -> None:
 
 
 def test_a_failed_write_has_no_effect(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    file, write = opened(path), os.write
+    file, write = opened(path), os.pwrite
     file.append([change(a=1)])
 
-    def all_but_one_byte(descriptor: int, data: bytes) -> int:
+    def all_but_one_byte(descriptor: int, data: bytes, offset: int) -> int:
         if len(data) == 1:
             raise OSError(errno.ENOSPC, "full")
-        return write(descriptor, data[:-1])
+        return write(descriptor, data[:-1], offset)
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "write", all_but_one_byte)
+        patch.setattr(os, "pwrite", all_but_one_byte)
         with pytest.raises(OSError, match="full"):
             file.append([change(a=None), change(b=2)])
     assert stored(path) == {"a": 1}
@@ -67,4 +67,33 @@ def test_the_file_stays_small(path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     for number in range(20):
         file.append([change(b=number)])
         assert stored(path) == {"a": 1, "b": number}
-        assert path.stat().st_size < 120
+        assert path.stat().st_size < 120 + 2 * record_file.RESERVE_BYTES
+        assert len(path.read_bytes().rstrip(b"\0")) < 120
+
+
+def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record_file, "RESERVE_BYTES", 40)
+    file, write = opened(path), os.pwrite
+    file.append([change(a=1, b=2, c=3)])
+    size = path.stat().st_size
+
+    def only_in_place(descriptor: int, data: bytes, offset: int) -> int:
+        if offset + len(data) > size:
+            raise OSError(errno.ENOSPC, "full")
+        return write(descriptor, data, offset)
+
+    monkeypatch.setattr(os, "pwrite", only_in_place)
+    path.with_suffix(".tmp").symlink_to("/dev/full")
+    with pytest.raises(OSError, match="full"):
+        file.append([change(d=4)])
+    file.append([change(a=None)])
+    opened(path).append([change(b=None)])  # after a restart
+    assert stored(path) == {"c": 3}
+    assert list(path.parent.iterdir()) == [path]
+
+
+def test_a_lost_sector_costs_only_its_changes(path: Path) -> None:
+    opened(path).append([change(a=1), change(a=None, b=2), change(c=3)])
+    path.write_bytes(path.read_bytes().replace(b'"b",', bytes(4)))
+    opened(path).append([change(d=4)])
+    assert stored(path) == {"a": 1, "c": 3, "d": 4}
