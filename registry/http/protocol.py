@@ -112,16 +112,23 @@ class TurnQueue:
         self._count = 0  # of this turn
         self._waiting: deque[Callable[[], object]] = deque()
         self._since_collection = 0
+        self._has_ended = False
 
     def run(self, step: Callable[[], object]) -> None:
         """Call `step` now, or in a later turn if this one is full. The order is kept."""
         if not self._count:
             asyncio.get_running_loop().call_soon(self._next_turn)
         self._count += 1
-        if self._count > STARTS_PER_TURN:
+        if self._count > STARTS_PER_TURN and not self._has_ended:
             self._waiting.append(step)
         else:
             step()
+
+    def end(self) -> None:
+        """Call all waiting steps, and delay no more: a server that stops waits only for tasks."""
+        self._has_ended = True
+        while self._waiting:
+            self._waiting.popleft()()
 
     def _next_turn(self) -> None:
         self._since_collection += min(self._count, STARTS_PER_TURN)

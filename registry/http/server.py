@@ -63,7 +63,8 @@ class HttpServer:
         self.deadlines = deadlines or Deadlines()
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
-        self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines, TurnQueue())
+        self._turns = TurnQueue()
+        self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines, self._turns)
         self._uvicorn = _create_uvicorn(self.request_pipeline, self._protocol)
         #: The open connections, and the tasks of the requests in progress.
         self.state = self._uvicorn.server_state
@@ -169,6 +170,7 @@ class HttpServer:
         time as possible while an agent restarts. Only blocking queries take longer; `stop` cancels
         them. Endless responses end at once, which tells their clients to reconnect.
         """
+        self._turns.end()
         for task in self.request_pipeline.endless:
             task.cancel()
         if under_way := set(self.state.tasks):
@@ -176,6 +178,7 @@ class HttpServer:
 
     async def stop(self) -> None:
         """Close the listeners, give the last requests `STOP_S` to finish, then cancel them."""
+        self._turns.end()
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
@@ -189,7 +192,8 @@ class HttpServer:
         for task in self._late:
             task.cancel()
         if tasks := set(self.state.tasks):
-            _, late = await asyncio.wait(tasks, timeout=STOP_S)
+            await asyncio.wait(tasks, timeout=STOP_S)
+            late = set(self.state.tasks)  # also pipelined requests that have started meanwhile
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)

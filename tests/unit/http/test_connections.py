@@ -271,6 +271,42 @@ async def test_a_burst_is_spread_over_turns_in_order() -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.parametrize("step", ["drain", "stop"])
+async def test_a_stopping_server_answers_a_delayed_request(server: HttpServer, step: str) -> None:
+    async with connect(server.port) as wire:
+        await wire.request(GET)
+        for _ in range(3 * STARTS_PER_TURN):
+            server._turns.run(lambda: None)
+        (connection,) = server.state.connections
+        connection.data_received(b"GET /none HTTP/1.1\r\n\r\n")
+        await getattr(server, step)()
+        assert not connection._queue
+        assert (await wire.response()).status == 404
+
+
+async def test_no_pipelined_request_outlives_the_server(server: HttpServer) -> None:
+    async with connect(server.port) as wire:
+        await wire.request(GET)
+        (connection,) = server.state.connections
+        connection.data_received(GET + GET.replace(b"raw", b"index=999"))
+        await server.stop()
+        assert all(task.done() for task in server.state.tasks)
+
+
+async def test_the_body_of_a_304_is_not_sent(server: HttpServer) -> None:
+    routes = Routes()
+
+    @routes.get("/same")
+    async def same(request: ApiRequest) -> ApiResponse:
+        return ApiResponse(304, b"body")
+
+    server.request_pipeline.router.include(routes)
+    async with connect(server.port) as wire:
+        await wire.send(b"GET /same HTTP/1.1" + CLOSE)
+        sent = await wire.reader.read()
+    assert (sent[:12], sent[-4:]) == (b"HTTP/1.1 304", b"\r\n\r\n")
+
+
 async def test_connect_is_no_upgrade(server: HttpServer) -> None:
     async with connect(server.port) as wire:
         answer = await wire.request(b"CONNECT example.org:80 HTTP/1.1\r\nHost: x\r\n\r\n")
