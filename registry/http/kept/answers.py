@@ -222,6 +222,7 @@ class KeptAnswers:
                 return _response_of(await self._unkept(read, options))
             finally:
                 self._first_watchers.remove(name)
+        began_s = time.monotonic()
         # The group's read began before this request. This read proves that its result is not older.
         at_once = replace(options, min_index=0, wait_ms=0)
         current = await self._current(read, at_once)
@@ -232,6 +233,8 @@ class KeptAnswers:
         if is_newer:
             return _response_of(current)
         del current
+        waited_ms = int((time.monotonic() - began_s) * 1000)  # perhaps seconds, for a leader
+        options = replace(options, wait_ms=max(0, options.wait_ms - waited_ms))
         response = await self._wait_in_group(name, read, options)
         return response or _response_of(await self._current(read, at_once))
 

@@ -47,7 +47,10 @@ class WatcherGroups:
         group.places[place] = None
         timer = loop.call_later(wait_s, _release, place, None)
         try:
-            return await place
+            if (response := await place) is None:
+                # The read may sleep on a server that is cut off. The next request needs a new one.
+                self._close(name, group)
+            return response
         finally:
             timer.cancel()
             del group.places[place]

@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 
 _CATALOG: Final = tuple(map(table_topic, ("nodes", "services", "checks")))
 
+#: Each written key is looked up once for each length of a kept prefix, and any client can add
+#: lengths. So a longer prefix is dropped by the changes under its first bytes.
+PREFIX_BYTES_MAX: Final = 64
+
 #: The result of `AnswerSource.admit` if this server cannot answer at once.
 NOT_ADMITTED: Final = -1
 
@@ -40,7 +44,7 @@ def lasting_topics(query: Query) -> tuple[Topic, ...] | None:
         case KvGet():
             return (kv_topic(query.key),)
         case KvList() | KvKeys():
-            return kv_prefix_topic(query.prefix), REAPED_TOPIC
+            return kv_prefix_topic(query.prefix[:PREFIX_BYTES_MAX]), REAPED_TOPIC
         case ServiceHealth() | ServiceNodes():
             return () if query.near or query.connect else (service_topic(query.name),)
         case ListNodes() | ServiceChecks() | ChecksInState():

@@ -9,17 +9,19 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from registry.config.values import AgentConfig, Performance
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
+from registry.http.api import ApiResponse
 from registry.http.kept.table import PACKETS_MAX, AnswerTable
-from registry.http.kept.watchers import WOKEN_AT_ONCE
+from registry.http.kept.watchers import WOKEN_AT_ONCE, WatcherGroups
 from registry.http.server import HttpServer
-from registry.server.reading.answer_source import AnswerSource
+from registry.server.reading.answer_source import PREFIX_BYTES_MAX, AnswerSource
 from registry.server.server import Server
 from registry.state.base import ReadOptions
 from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvReap, KvSet
@@ -27,6 +29,7 @@ from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
 from registry.testing.serving import make_facade, serving
 from support.guarded import guarded_agent, rules
+from support.leaks.cluster import new_key, write_keys
 from support.random_commands import RandomCommands
 from support.seeds import seed_from
 from support.servers import cluster_of, until
@@ -169,6 +172,48 @@ async def test_the_table_is_bounded(single: Server) -> None:
         assert (table.size_bytes, table.by_packet, table.by_topic.items) == (0, {}, {})
 
 
+async def test_prefixes_of_many_lengths_add_little_work_to_a_write(single: Server) -> None:
+    key = "k" * 2 * PREFIX_BYTES_MAX
+    await single.write(KvSet(key=key.encode()))
+    async with api_of(single) as (api, wire):
+        for length in range(PREFIX_BYTES_MAX, len(key) + 1):
+            await wire.request(get(f"kv/{key[:length]}?keys"))
+        assert len(table_of(api).by_topic._prefix_lengths) == 1
+        await single.write(KvDelete(key=key.encode()))
+        assert (await wire.request(get(f"kv/{key}?keys"))).status == 404
+
+
+async def test_a_restore_drops_all_answers() -> None:
+    async with agent_in_process() as agent:
+        await agent.http.put("/v1/kv/a", content=b"1")
+        archive = (await agent.http.get("/v1/snapshot")).content
+        await agent.http.put("/v1/kv/a", content=b"2")
+        assert (await agent.http.get("/v1/kv/a?raw")).text == "2"
+        await agent.http.put("/v1/snapshot", content=archive)
+        assert (await agent.http.get("/v1/kv/a?raw")).text == "1"
+
+
+async def test_a_secret_is_never_kept(tmp_path: Path) -> None:
+    secrets = {"key_file": write_keys(tmp_path / "keys", new_key()), "prefixes": ["vault/"]}
+    async with guarded_agent(secrets=secrets) as api:
+        reader = await api.issue('key_prefix "" {\npolicy = "read"\nsecrets = "read"\n}')
+        for key in ("plain", "vault/a"):
+            await api.ok(f"PUT kv/{key}", body=7)
+        with patch.object(AnswerTable, "add", autospec=True, side_effect=AnswerTable.add) as add:
+            for target in ("plain", "vault/a", "vault/?recurse"):
+                assert (await api.ok(f"GET kv/{target}", reader.secret))[0]["Value"] == "Nw=="
+        paths = [path for path, *_ in add.call_args.args[0].by_question if "/kv/" in path]
+        assert paths == ["/v1/kv/plain"]
+
+
+async def test_the_audit_log_sees_each_request(tmp_path: Path) -> None:
+    audit = {"enabled": True, "sink": {"main": {"path": str(tmp_path / "log")}}}
+    async with agent_in_process(config={"audit": audit}) as agent:
+        for method in ("PUT", "GET", "GET", "GET"):
+            await agent.http.request(method, "/v1/kv/a")
+    assert (tmp_path / "log").read_text().count("/v1/kv/a") == 2 * 4
+
+
 async def test_the_debug_log_sees_each_request(single: Server, caplog: Any) -> None:
     async with api_of(single) as (_, wire):
         await wire.request(get("kv/a"))
@@ -231,6 +276,30 @@ async def test_watchers_share_a_read_and_keep_their_own_deadlines(single: Server
         )
 
 
+async def test_a_renewed_watch_does_not_join_a_read_that_hangs() -> None:
+    groups, fresh = WatcherGroups(), ApiResponse()
+    async with asyncio.TaskGroup() as tasks:
+        patient = tasks.create_task(groups.wait("a", 60, asyncio.Future))
+        await until(lambda: "a" in groups)
+        assert await groups.wait("a", 0, asyncio.Future) is None
+        assert await groups.wait("a", 2, AsyncMock(return_value=fresh)) is fresh
+        patient.cancel()
+
+
+async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> None:
+    packet = get("kv/a?raw&index=999999&wait=1m")
+    async with api_of(single) as (api, first), connect(api.port) as second:
+        await first.send(packet)
+        await until(lambda: single.reads.blocking == 1)
+        with (
+            patch("registry.http.kept.answers.time") as clock,
+            patch.object(WatcherGroups, "wait", return_value=None) as wait,
+        ):
+            clock.monotonic.side_effect = [0, 50]
+            assert (await second.request(packet)).body == b"1"
+        assert 10 <= wait.call_args.args[1] < 14
+
+
 async def test_watchers_of_other_agents_share_a_query(single: Server) -> None:
     options = ReadOptions(min_index=single.machine.index, wait_ms=60_000, takes_pages=True)
     reads = asyncio.gather(*(single.read(KvGet(key=b"a"), options) for _ in range(60)))
@@ -260,6 +329,26 @@ async def test_a_kept_answer_follows_the_rights_of_its_token() -> None:
         assert await statuses(reader.secret) == {200}
         await api.ok(f"DELETE acl/policy/{reader.policy}")
         assert await statuses(reader.secret) == {403}
+
+
+async def test_watchers_end_with_the_rights_of_their_own_token() -> None:
+    async with guarded_agent() as api, asyncio.TaskGroup() as group:
+        await api.ok("PUT kv/a", body=1)
+        index = (await api.ok("GET kv/a"))[0]["ModifyIndex"]
+        revoked, valid = [await api.issue(rules(key=":read")) for _ in range(2)]
+        with patch.object(
+            WatcherGroups, "wait", autospec=True, side_effect=WatcherGroups.wait
+        ) as wait:
+            watchers = [
+                group.create_task(api.send(f"GET kv/a?index={index}&wait=9s", each.secret))
+                for each in (revoked, valid) * 3
+            ]
+            await until(lambda: wait.call_count >= 4)  # the first of each token reads alone
+        await api.ok(f"DELETE acl/policy/{revoked.policy}")
+        await until(lambda: all(each.done() for each in watchers[::2]))
+        await api.ok("PUT kv/a", body=2)
+    assert [each.result().status_code for each in watchers] == [403, 200] * 3
+    assert {each.result().json()[0]["Value"] for each in watchers[1::2]} == {"Mg=="}
 
 
 async def test_middleware_sees_each_request() -> None:
