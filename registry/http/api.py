@@ -11,7 +11,7 @@ import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from functools import wraps
+from functools import lru_cache, wraps
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -88,7 +88,7 @@ class Parameters:
         return self._first.get(name, b"")
 
     def get_all(self, name: str) -> list[str]:
-        return self._values.get(name, [])
+        return list(self._values.get(name, ()))
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return a (name, value) pair for every value."""
@@ -104,6 +104,10 @@ def parse_query(raw: bytes) -> Parameters:
     """Decode the query string. Raise `ValueError` for an invalid `%` escape."""
     if not raw:
         return NO_PARAMETERS
+    return _decode_short(raw) if len(raw) <= _SHORT_BYTES else _decode(raw)
+
+
+def _decode(raw: bytes) -> Parameters:
     if b"%" in raw and _BAD_ESCAPE.search(raw):
         raise ValueError("invalid URL escape in the query string")
     pairs, unblocked = [], []
@@ -114,6 +118,11 @@ def parse_query(raw: bytes) -> Parameters:
             if name not in (b"index", b"wait"):
                 unblocked.append(part)
     return Parameters(pairs, b"&".join(unblocked))
+
+
+#: Clients repeat short query strings such as `stale&passing`. A usual token does not fit into one.
+_SHORT_BYTES = 40
+_decode_short = lru_cache(maxsize=128)(_decode)
 
 
 def _unescaped(raw: bytes) -> bytes:
@@ -154,9 +163,9 @@ class ApiRequest(msgspec.Struct, frozen=True):
         """The token that the client sent, else the agent's default token, else ""."""
         return self.agent.token
 
-    async def answer(
+    def answer(
         self, query: Query, render: Render, *, takes_pages: bool = False
-    ) -> ApiResponse:
+    ) -> Awaitable[ApiResponse]:
         """Run a query with the read options, and return the response that `render` makes of it.
 
         The response may be kept and sent to other clients, so return it unchanged. It must depend
@@ -166,8 +175,11 @@ class ApiRequest(msgspec.Struct, frozen=True):
         if takes_pages:
             options = msgspec.structs.replace(options, takes_pages=True)
         if self.kept is None:
-            return await render(await self.agent.read(query, options))
-        return await self.kept.answer(self, query, options, render)
+            return self.answer_alone(query, options, render)
+        return self.kept.answer(self, query, options, render)
+
+    async def answer_alone(self, query: Query, options: ReadOptions, render: Render) -> ApiResponse:
+        return await render(await self.agent.read(query, options))
 
     async def body(self, limit: int | None = None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 if it is over `limit` bytes."""

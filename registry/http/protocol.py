@@ -247,6 +247,11 @@ class ApiProtocol(asyncio.Protocol):
             self._queue[0].packet = data
         self._regulate_reading()
 
+    def eof_received(self) -> bool:
+        """Close in turns: thousands of clients may disconnect at once. TLS closes by itself."""
+        self._turns.run(self.transport.close)
+        return self.transport.can_write_eof()
+
     def pause_writing(self) -> None:
         self._writing_paused = True
 

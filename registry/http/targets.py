@@ -13,12 +13,13 @@ import math
 import random
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import lru_cache
 from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
 from registry.errors import NoPath
-from registry.http.api import NO_PARAMETERS, ApiRequest, HttpError
+from registry.http.api import ApiRequest, HttpError
 from registry.http.caching import AnswerCache, CacheControl
 from registry.http.errors import to_error
 from registry.http.operations import Operation, Parameter
@@ -67,6 +68,10 @@ _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
 }
 _ABSENT_NAMES = frozenset(parameter.name for parameter in ABSENT)
 
+#: Parameters that choose the target: the flags that have the name of their mode, and all others.
+_MODE_NAMES = frozenset((STALE.name, CONSISTENT.name))
+_TARGET_NAMES = frozenset(each.name for each in (DATACENTER, MAX_STALE, INDEX, WAIT, CACHED))
+
 #: Endpoints to which `discovery_max_stale` applies.
 _DISCOVERY = ("/v1/catalog", "/v1/health")
 
@@ -76,9 +81,12 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...], cache: AnswerCach
     if request.pattern.startswith(NAMESPACED):
         _validate_no_namespace(request)
     agent = request.agent
-    is_plain = request.query is NO_PARAMETERS and "cache-control" not in request.headers
+    names = request.query.names
+    is_plain = _TARGET_NAMES.isdisjoint(names) and "cache-control" not in request.headers
     if is_plain and not agent.config.discovery_max_stale_ns:  # the usual request
-        return replace(request, options=ReadOptions(datacenter=agent.datacenter))
+        modes = _MODE_NAMES.intersection(names)
+        if not modes or (len(modes) == 1 and CONSISTENT in _declared(forms, request.argument)):
+            return replace(request, options=_plain_options(agent.datacenter, *modes))
     declared = _declared(forms, request.argument)
     if DATACENTER in declared:
         request = in_datacenter(request, DATACENTER.of(request))
@@ -87,6 +95,11 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...], cache: AnswerCach
         request = request if isinstance(there.agent.backend, _Unreachable) else there
     request = replace(request, options=parse_options(request, declared))
     return cache.attached(request) if CACHED in declared and _is_cached(request) else request
+
+
+@lru_cache
+def _plain_options(datacenter: str, mode: str = "default") -> ReadOptions:
+    return ReadOptions(datacenter=datacenter, mode=mode)
 
 
 def _declared(forms: tuple[Operation, ...], argument: str) -> tuple[Parameter, ...]:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from copy import copy
 
 import msgspec
@@ -137,7 +136,7 @@ class KeptAnswers:
         """Return `render` of the query's result. See `ApiRequest.answer`."""
         agent, topics = request.agent, lasting_topics(query)
         if topics is None or request.cached is not None or agent.datacenter != self._datacenter:
-            return await render(await agent.read(query, options))
+            return await request.answer_alone(query, options, render)
         encoding = request.headers.get("accept-encoding")
         question = request.path, request.query.unblocked, agent.token, encoding
         read = _Read(request, query, render, question, topics)
@@ -160,10 +159,10 @@ class KeptAnswers:
         if kept is None:
             return await self._keep(read, options)
         if options.mode == "consistent":
-            with suppress(NotLeader):
+            try:
                 await self._shared.together("quorum", lambda: source.reads.admit(options))
-                return await self._kept_or_read(read, options)
-            return await self._unkept(read, options)
+            except NotLeader:
+                return await self._unkept(read, options)
         if kept.response is None:  # a long read: do not start one more for each client
             name = "long", question
             return await self._shared.get(name, lambda: self._kept_or_read(read, options))
