@@ -7,7 +7,7 @@ import re
 import zlib
 from collections import deque
 from collections.abc import Iterator
-from functools import lru_cache, partial
+from functools import lru_cache
 from http import HTTPStatus
 from itertools import starmap
 
@@ -27,6 +27,9 @@ LEVEL = 3
 FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # zlib's `wbits`
+
+_PLAIN_HEADERS = (("Vary", "Accept-Encoding"),)
+_GZIP_HEADERS = (*_PLAIN_HEADERS, ("Content-Encoding", "gzip"))
 
 _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
 
@@ -67,17 +70,23 @@ async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str 
         )
         if sum(map(len, response.pieces)) <= _JOINED_BYTES_MAX:
             response.body, response.pieces = b"".join(response.pieces), None
-    elif body := response.body:
-        if response.is_json:
-            body = _format_json(body, pretty) + (b"\n" if pretty else b"")
-            response.is_json = False
-        if gzip:
-            pack = partial(compress, body, FILE_LEVEL if response.is_file else LEVEL)
-            body = await asyncio.to_thread(pack) if len(response.body) > LONG_BODY_BYTES else pack()
-        response.body = body
-    response.headers.append(("Vary", "Accept-Encoding"))
-    if gzip and (response.body or response.pieces):
-        response.headers.append(("Content-Encoding", "gzip"))
+        response.headers += _GZIP_HEADERS if gzip else _PLAIN_HEADERS
+    elif gzip and len(response.body) > LONG_BODY_BYTES:
+        await asyncio.to_thread(format_short_body, response, pretty, accept_encoding)
+    else:
+        format_short_body(response, pretty, accept_encoding)
+
+
+def format_short_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
+    """Like `format_body`, in one step, for a response without pieces."""
+    if response.body and response.is_json:
+        response.body = _format_json(response.body, pretty) + (b"\n" if pretty else b"")
+        response.is_json = False
+    if response.body and accept_encoding is not None and accepts_gzip(accept_encoding):
+        response.body = compress(response.body, FILE_LEVEL if response.is_file else LEVEL)
+        response.headers += _GZIP_HEADERS
+    else:
+        response.headers += _PLAIN_HEADERS
 
 
 def _format_json(body: bytes, pretty: bool) -> bytes:

@@ -36,8 +36,9 @@ from registry.http.api import (
 )
 from registry.http.caching import AnswerCache
 from registry.http.errors import to_response
-from registry.http.formatting import encode_head, format_body
-from registry.http.kept.answers import KeptAnswers
+from registry.http.formatting import encode_head, format_body, format_short_body
+from registry.http.kept.answers import KeptAnswers, Repetition
+from registry.http.kept.first_reads import KEY_PATTERN, FirstReads
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
@@ -176,7 +177,10 @@ class RequestPipeline:
         # A rate limit counts each read at the backend.
         if config.performance.kept_answers_mb and config.limits.rpc_rate < 0:
             finish = self._finish if self._middleware is None else None
-            self._kept = KeptAnswers(self.agent, finish, self._timer)
+            # With a blocked path or a plugin's route among them, keys are not all alike.
+            differ = config.http_config.block_endpoints or self.router.has_routes_below(KEY_PATTERN)
+            first_reads = None if differ else FirstReads(self._finish_short)
+            self._kept = KeptAnswers(self.agent, finish, self._timer, first_reads)
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._kept is not None:
@@ -188,11 +192,11 @@ class RequestPipeline:
     async def close(self) -> None:
         """Called after the last request."""
 
-    def repeat(self, packet: bytes) -> ApiResponse | None:
-        """Return the kept response to a request with these bytes, or None if it needs `answer`."""
+    def repeat(self, packet: bytes, round_began_s: float = 0.0) -> Repetition:
+        """Like `KeptAnswers.repeat`. None means that the request needs `answer`."""
         if self._kept is None or logger.isEnabledFor(logging.DEBUG):
             return None
-        return self._kept.repeat(packet)
+        return self._kept.repeat(packet, round_began_s)
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
         """Return the finished response. Errors of handlers become responses, too."""
@@ -218,6 +222,11 @@ class RequestPipeline:
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
         pretty = self._pretty_always or PRETTY.name in request.query.names
         await format_body(response, pretty, request.headers.get("accept-encoding"))
+        self._with_head(response)
+
+    def _finish_short(self, request: ApiRequest, response: ApiResponse) -> None:
+        pretty = self._pretty_always or PRETTY.name in request.query.names
+        format_short_body(response, pretty, request.headers.get("accept-encoding"))
         self._with_head(response)
 
     def _with_head(self, response: ApiResponse) -> ApiResponse:

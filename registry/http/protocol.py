@@ -1,4 +1,4 @@
-"""HTTP/1.1 on one connection, and the limits that keep a client from holding up the server.
+"""HTTP/1.1 on one connection.
 
     transport -> httptools -> queue of `_Exchange` -> `RequestPipeline` -> transport
 
@@ -8,9 +8,6 @@ requests. A packet with a kept answer skips all that (`registry.http.kept`).
 
 uvicorn's own protocol class does not fit this API. It writes header names in lower case, drops the
 body of a request that offers an upgrade, and lets a blocking query outlive its client.
-
-Deadlines are plain fields. `registry.http.server` compares them with the clock once a second,
-because a timer per request would cost more than reading a key.
 """
 
 from __future__ import annotations
@@ -32,6 +29,7 @@ from starlette.types import Message
 
 from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
 from registry.http.api import TEXT_TYPE, ApiResponse
+from registry.http.deadlines import Deadlines
 from registry.http.formatting import STATUS_LINES, encode_head
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 
@@ -44,6 +42,9 @@ UNREAD_BYTES_MAX = 512 * 1024
 
 #: Requests that start, or are cancelled, in one turn of the event loop. That takes about 4 ms.
 STARTS_PER_TURN = 64
+
+#: While more steps than this wait for their turn, new packets wait too.
+_BACKLOG_MAX = 256
 
 #: Most headers of a request. Programs send about a dozen.
 HEADERS_MAX = 1000
@@ -65,25 +66,6 @@ _PACKET_BYTES_MAX = 2048
 
 #: A longer body is written beside its head instead of being copied behind it.
 _COPIED_BYTES_MAX = 8192
-
-
-@dataclass(slots=True)
-class Deadlines:
-    """Time limits for clients, in seconds. A connection is closed when it exceeds one."""
-
-    head_s: float = 10.0  # from the first byte of a request to the end of its headers
-    body_s: float = 30.0  # between two parts of a body, and for falling behind `body_bytes_per_s`
-    body_bytes_per_s: float = 1024.0  # the average rate that a long body needs
-    answer_s: float = 60.0  # without reading any of a response that is ready to be sent
-    sweep_s: float = 1.0  # how often connections are checked
-    idle_s: float = 120.0  # between requests; longer than connection pools of clients
-
-    def of_next_part(self, begun_s: float, received_bytes: int, now_s: float) -> float:
-        """Return the deadline for the next part of a request body.
-
-        Each byte extends it only a little, so single bytes cannot hold a connection for hours.
-        """
-        return min(begun_s + received_bytes / self.body_bytes_per_s, now_s) + self.body_s
 
 
 @dataclass(slots=True)
@@ -110,7 +92,7 @@ class TurnQueue:
 
     def __init__(self) -> None:
         self._count = 0  # of this turn
-        self._waiting: deque[Callable[[], object]] = deque()
+        self.waiting: deque[Callable[[], object]] = deque()
         self._since_collection = 0
         self._has_ended = False
 
@@ -120,15 +102,15 @@ class TurnQueue:
             asyncio.get_running_loop().call_soon(self._next_turn)
         self._count += 1
         if self._count > STARTS_PER_TURN and not self._has_ended:
-            self._waiting.append(step)
+            self.waiting.append(step)
         else:
             step()
 
     def end(self) -> None:
         """Call all waiting steps, and delay no more: a server that stops waits only for tasks."""
         self._has_ended = True
-        while self._waiting:
-            self._waiting.popleft()()
+        while self.waiting:
+            self.waiting.popleft()()
 
     def _next_turn(self) -> None:
         self._since_collection += min(self._count, STARTS_PER_TURN)
@@ -136,8 +118,8 @@ class TurnQueue:
             self._since_collection = 0
             collect_after_requests()
         self._count = 0
-        for _ in range(min(len(self._waiting), STARTS_PER_TURN)):
-            self.run(self._waiting.popleft())
+        while self.waiting and self._count < STARTS_PER_TURN:
+            self.run(self.waiting.popleft())
 
 
 class _Exchange(msgspec.Struct):
@@ -152,6 +134,7 @@ class _Exchange(msgspec.Struct):
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
+    timed_bytes: int = 0  # `body_bytes` when the deadline was last extended
     packet: bytes = b""  # see `IncomingRequest`
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
@@ -180,6 +163,8 @@ class ApiProtocol(asyncio.Protocol):
         self._url = b""
         self._headers: list[tuple[str, str]] = []
         self._is_parsing = False
+        self._held = b""  # a packet that waits for its turn, or for `_round`
+        self._round: asyncio.Future[None] | None = None
         self._head_bytes = 0
         self._expects_continue = False
         #: The request whose body is being parsed.
@@ -223,17 +208,53 @@ class ApiProtocol(asyncio.Protocol):
         del self._parser  # it refers back to this object
 
     def data_received(self, data: bytes) -> None:
-        is_alone = (
-            not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
+        if self._held:
+            self._release_held()
+        is_alone = self._is_alone(data)
+        found = self._pipeline.repeat(data) if is_alone else None
+        if isinstance(found, ApiResponse):
+            self._write_kept(found)
+        elif found is not None:
+            self._held, self._round, self.deadline_s = data, found, 0.0
+            found.add_done_callback(partial(self._after_round, time.perf_counter()))
+        elif is_alone and len(self._turns.waiting) > _BACKLOG_MAX:  # parsing would stall the loop
+            self._held, self.deadline_s = data, 0.0
+            self._turns.run(self._release_held)
+        else:
+            self._take_packet(data, is_alone)
+
+    def _is_alone(self, data: bytes) -> bool:
+        """Whether the packet starts a short GET, and its response could be written at once."""
+        return (
+            data[:4] == b"GET "
+            and not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
             and self._farewell is None
             and len(data) <= _PACKET_BYTES_MAX
-            and data[:4] == b"GET "
         )
-        if is_alone and (response := self._pipeline.repeat(data)) is not None:
-            self._write(response.head, response.body)
-            self.deadline_s = self._loop.time() + self._deadlines.idle_s
-            self._url = b"/"  # the next head is not the first
+
+    def _write_kept(self, response: ApiResponse) -> None:
+        self._write(response.head, response.body)
+        self.deadline_s = self._loop.time() + self._deadlines.idle_s
+        self._url = b"/"  # the next head is not the first
+
+    def _after_round(self, began_s: float, quorum: asyncio.Future[None]) -> None:
+        """Answer the consistent read that waited for this round, or else parse it."""
+        is_confirmed = quorum.exception() is None
+        if quorum is not self._round or self.transport.is_closing():
             return
+        found = self._pipeline.repeat(self._held, began_s) if is_confirmed else None
+        if isinstance(found, ApiResponse):
+            self._held = b""
+            self._write_kept(found)
+        self._release_held()
+
+    def _release_held(self) -> None:
+        data, self._held, self._round = self._held, b"", None
+        if data and not self.transport.is_closing():
+            self.deadline_s = self._loop.time() + self._deadlines.head_s
+            self._take_packet(data, is_alone=True)
+
+    def _take_packet(self, data: bytes, is_alone: bool) -> None:
         self._head_bytes += len(data)  # the end of a head and each part of a body reset it
         if self._head_bytes > HEADER_BYTES_MAX:
             self._reject(431, _HEAD_TOO_LARGE)
@@ -245,6 +266,12 @@ class ApiProtocol(asyncio.Protocol):
             self._reject(431, _HEAD_TOO_LARGE)
         if is_alone and len(self._queue) == 1 and not self._is_parsing and self._farewell is None:
             self._queue[0].packet = data
+        elif (
+            exchange := self._receiving
+        ) is not None and exchange.body_bytes > exchange.timed_bytes:
+            now_s, exchange.timed_bytes = self._loop.time(), exchange.body_bytes
+            begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
+            self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)
         self._regulate_reading()
 
     def eof_received(self) -> bool:
@@ -335,10 +362,7 @@ class ApiProtocol(asyncio.Protocol):
         exchange.unread.append(part)
         self._unread_bytes += len(part)
         self._progress.set()
-        now_s = self._loop.time()
-        begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
         exchange.body_bytes += len(part)
-        self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)
 
     def on_message_complete(self) -> None:
         exchange, self._receiving = self._receiving, None
@@ -509,6 +533,7 @@ class ApiProtocol(asyncio.Protocol):
 
     def shutdown(self) -> None:
         """Close the connection after the requests in progress. Called when the server stops."""
+        self._release_held()
         if self._queue:
             self._queue[-1].keep_alive = False
         else:

@@ -24,8 +24,9 @@ from registry.agent.process.listening import BACKLOG, ListenAddress, OpenSockets
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import build_routes
+from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ConnectionLimit, Deadlines, TurnQueue
+from registry.http.protocol import ApiProtocol, ConnectionLimit, TurnQueue
 from registry.membership.addresses import format_address
 
 logger = logging.getLogger("registry.http")

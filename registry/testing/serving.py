@@ -11,8 +11,8 @@ from registry.agent.process.listening import ListenAddress
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable
+from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import Deadlines
 from registry.http.server import HttpServer
 from registry.server.rpc.calls import DatacenterServers
 from registry.testing.consensus import InstantBackend

@@ -34,7 +34,7 @@ async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: Te
     expected = _bytes_of(await _answer(plain, incoming))
     for _ in range(2):
         for response in _repeat(pipeline, incoming.packet), await _answer(pipeline, incoming):
-            if response is not None and source.machine.applied_index == index:
+            if isinstance(response, ApiResponse) and source.machine.applied_index == index:
                 found = _bytes_of(response)
                 print("same" if found == expected else (incoming, found, expected), file=log)
 

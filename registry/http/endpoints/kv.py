@@ -58,6 +58,7 @@ from registry.state.kv import (
     KvSet,
     KvValue,
     SecretValue,
+    plain_value,
 )
 from registry.state.locks import KvLock, KvUnlock
 
@@ -206,12 +207,18 @@ async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiRespon
     entry: KvEntry | None = meta.value
     if entry is None:
         return empty_response(404, meta)
+    if isinstance(entry.value, SecretValue) and not entry.value.plain and _RAW.of(request):
+        rights = await request.agent.rights()
+        decision = rights.explain(Need("key", request.argument, "read-secret"))
+        raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
+    return entry_response(request, key, meta)
+
+
+def entry_response(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiResponse:
+    """Return the response for a key that exists. Of the request, only the parameters count."""
+    entry: KvEntry = meta.value
     if _RAW.of(request):
-        value = entry.value
-        if isinstance(value, SecretValue) and not (value := value.plain):
-            rights = await request.agent.rights()
-            decision = rights.explain(Need("key", request.argument, "read-secret"))
-            raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
+        value = plain_value(entry.value)
         content_type = TEXT_TYPE if value else ""  # an empty value has no content type
         return ApiResponse(200, value, content_type, index_headers(meta) + _RAW_HEADERS)
     body = b"[%b]" % entry_json(key, entry)

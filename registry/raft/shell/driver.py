@@ -340,10 +340,13 @@ class RaftDriver:
         `NotLeader`."""
         if not consistent and self.try_lease_read():
             return
+        await self.begin_read(consistent)
+
+    def begin_read(self, consistent: bool = True) -> asyncio.Future[None]:
+        """Like `read_barrier`, for a caller without a task."""
         self._validate_running()
-        future = self._reads.add(consistent=consistent)
         self._inbox.wake()
-        await future
+        return self._reads.add(consistent=consistent)
 
     async def change_configuration(self, change: ConfigChange) -> None:
         """Make one membership change; returns once it is committed (R-41, R-42).

@@ -16,13 +16,13 @@ from registry.agent.process.listening import ListenAddress, configured_listeners
 from registry.config.values import Addresses, AgentConfig, LimitsConfig, Ports, UnixSockets
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import (
     HEADER_BYTES_MAX,
     PIPELINED_MAX,
     STARTS_PER_TURN,
     ConnectionLimit,
-    Deadlines,
     TurnQueue,
 )
 from registry.http.routing import Router

@@ -39,6 +39,7 @@ from support.wire import Wire, WireResponse, connect
 SEED = seed_from("REGISTRY_KEPT_SEED")
 
 TARGETS = """
+    kv/a/b kv/a/b?raw kv/a/bc kv/b?stale kv/b?pretty kv/a?pretty
     kv/a kv/a?raw kv/a?stale kv/a?consistent kv/a/?recurse kv/?recurse&pretty kv/a?keys
     kv/?keys&separator=/ kv/none?recurse catalog/nodes catalog/nodes?near=n1 catalog/services
     catalog/services?node-meta=rack:1 catalog/service/web catalog/service/WEB?tag=v1
@@ -156,6 +157,39 @@ async def test_pipelined_requests_keep_their_number_and_order(single: Server) ->
         connection.data_received(get("kv/none"))
         connection.data_received(packet)
         assert [(await wire.response()).status for _ in range(2)] == [404, 200]
+
+
+async def test_only_plain_keys_are_read_without_parsing(single: Server) -> None:
+    keys = {"b": True, "b/c.d/": True, "b//c": False, "b/../a": False, "%61": False, "b#c": False}
+    async with api_of(single) as (api, kept), api_of(single, 0) as (_, plain):
+        await kept.request(get("kv/a"))
+        for key, is_plain in keys.items():
+            await single.write(KvSet(key=key.encode(), value=b"<2>"))
+            packet = get(f"kv/{key}")
+            assert (api.request_pipeline.repeat(packet) is not None) == is_plain
+            assert undated(await kept.request(packet)) == undated(await plain.request(packet))
+
+
+async def test_a_model_does_not_open_other_keys() -> None:
+    for blocked, status in (([], 200), (["/v1/kv/app/b"], 403)):
+        async with guarded_agent(http_config={"block_endpoints": blocked}) as api:
+            keys = ("app/a", "app/a", "app/b", "other")
+            sets = [{"KV": {"Verb": "set", "Key": key}} for key in keys]
+            await api.ok("PUT txn", body=sets)
+            token = await api.token(key="app/:read")
+            found = [(await api.send(f"GET kv/{key}", token)).status_code for key in keys]
+            assert found == [200, 200, status, 403]
+
+
+async def test_a_request_stays_behind_one_that_waits_for_its_round(single: Server) -> None:
+    packets = get("kv/a?consistent"), get("kv/none")
+    async with api_of(single) as (api, wire):
+        assert [(await wire.request(each)).status for each in packets * 2] == [200, 404] * 2
+        (connection,) = api.state.connections
+        for packet in packets:
+            connection.data_received(packet)
+        assert [(await wire.response()).status for _ in packets] == [200, 404]
+        assert (await wire.request(packets[1])).status == 404
 
 
 async def test_the_table_is_bounded(single: Server) -> None:

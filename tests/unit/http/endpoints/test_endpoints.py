@@ -26,7 +26,7 @@ from registry.config.values import (
 from registry.errors import ConfigError
 from registry.hooks import Secret, hookimpl
 from registry.http.caching import AnswerCache
-from registry.http.protocol import Deadlines
+from registry.http.deadlines import Deadlines
 from registry.http.server import HttpServer
 from registry.http.shapes.debug_config import shown_config
 from registry.plugins import Plugins
