@@ -143,6 +143,8 @@ def test_an_operator_can_remove_a_dead_server(make: Make) -> None:
     for server in servers:
         wait_until(server.is_ready, f"{server.name} is ready")
     by_address, by_id, *rest = servers
+    for server in rest:  # a server knows the leader a moment before it has the configuration
+        wait_until(lambda each=server: each.client.get("/v1/status/peers").json(), "it has peers")
     shown = rest[0].client.get("/v1/operator/raft/configuration").json()["Servers"]
     found = {each["Node"]: each for each in shown}
     for server, option in ((by_address, "Address"), (by_id, "ID")):

@@ -26,9 +26,9 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
 
 
 def test_the_table_is_complete() -> None:
-    assert len(KEYS) == 344
+    assert len(KEYS) == 346
     assert Counter(key.use for key in KEYS.values()) == {
-        "core": 246,
+        "core": 248,
         "mesh": 47,
         "ent": 16,
         "own": 24,
