@@ -196,7 +196,8 @@ async def test_a_server_with_a_failed_disk_exits_and_recovers(servers: Servers, 
 
 async def _fail_the_only_server(single: AgentProcess, rounds: int, say: Say) -> None:
     rng = random.Random(SEED)
-    load = KvLoad([single.http_address], writers=WRITERS, prefix="disk/")
+    # A write may have to wait for several starts, if each fails right after the election.
+    load = KvLoad([single.http_address], writers=WRITERS, prefix="disk/", limit_s=120)
     lived: list[float] = []
     async with load.running():
         for number in range(rounds):
