@@ -32,10 +32,8 @@ if TYPE_CHECKING:
 
 
 async def facts(server: Server, call: calls.FactsCall) -> calls.ServerFacts:
-    driver, own = server.driver, server.settings.facts
+    driver, names = server.driver, server.server_names()
     configuration = driver.configuration
-    names = {member.id: member.name for member in server.server_members()}
-    names[own.node_id] = own.node_name
     return calls.ServerFacts(
         leader_address=server.address_of(driver.leader_id),
         peer_addresses=[server.address_of(each.id) for each in configuration.servers],

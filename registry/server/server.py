@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -144,6 +144,7 @@ class Server:
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is kept until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
+        self._names: dict[str, str] | None = None
         self.pool: MemberPool = LonePool(settings.facts.as_member())
         self.duties = LeaderDuties(self)
         self.bootstrap = Bootstrap(
@@ -236,13 +237,20 @@ class Server:
             self.other_gates.member_changed(member)
 
     def _members_changed(self) -> None:
-        self._level_found = None
+        self._level_found = self._names = None
         self.bootstrap.members_changed()
         self.readmission.members_changed()
 
     def server_members(self) -> list[ServerMember]:
         """The servers of this datacenter, as the gossip pool knows them."""
         return servers_of(self.pool.members(), self.settings.facts.datacenter)
+
+    def server_names(self) -> Mapping[str, str]:
+        """The names of the servers by id. Kept, because any caller may ask, and pools are large."""
+        if self._names is None:
+            self._names = {member.id: member.name for member in self.server_members()}
+            self._names[self.settings.facts.node_id] = self.settings.facts.node_name
+        return self._names
 
     async def ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address."""

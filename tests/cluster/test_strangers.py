@@ -7,6 +7,7 @@ are then allowed, and not tested here:
 - operator requests: `remove-peer` with the id of a server, `force-leave`, a restore;
 - writes to the catalog and the KV store on behalf of others;
 - members that do not exist; they appear as failed nodes until an operator removes them.
+  Thousands of them also swallow the gossip with which a real member refutes a false claim.
 
 Other attacks must fail even without protection. Gossip messages never change the leader, the voters
 or the addresses of servers. An attacker cannot become a server without answering as one. The memory
@@ -70,6 +71,14 @@ TABLE: tuple[Stranger, ...] = (
     *http.STRANGERS,
 )
 
+#: Among thousands of invented members, gossip may keep these claims for minutes.
+FALSE_CLAIMS = (
+    gossip.accuses_servers,
+    gossip.names_servers_elsewhere,
+    gossip.changes_tags_of_servers,
+    gossip.makes_servers_leave,
+)
+
 
 def rows() -> list[Stranger]:
     """Return each attack once, or in a campaign several times in random order."""
@@ -115,8 +124,9 @@ class Attacked:
     target: Target
     standing: ClusterState
     memory: dict[str, int]
+    is_flooded: bool = False
 
-    def check(self, began_at: float) -> float:
+    def check(self, began_at: float, *, gossip_heals: bool) -> float:
         """Check the cluster after an attack that began at `began_at`, and return the latency.
 
         Raises AssertionError for any other effect of the attack.
@@ -134,7 +144,7 @@ class Attacked:
         there = {(agent.name, agent.address) for agent in self.cluster.agents}
         for agent in self.cluster.agents:
             wait_until(
-                lambda agent=agent: there <= alive_at(agent),
+                lambda agent=agent: not gossip_heals or there <= alive_at(agent),
                 lambda agent=agent: f"{agent.name} sees all, not {alive_at(agent)}",
                 seconds=AGREE_MAX_S,
             )
@@ -145,7 +155,10 @@ class Attacked:
             assert len(log) < LOG_MAX_BYTES, f"{agent.name} has logged {len(log)} characters"
         names = {server.name for server in self.cluster.servers}
         wait_until(
-            lambda: {s["Node"] for s in listed_servers(self.cluster.leader())} == names,
+            lambda: (
+                not gossip_heals
+                or {s["Node"] for s in listed_servers(self.cluster.leader())} == names
+            ),
             "the servers are listed with their names",
             seconds=AGREE_MAX_S,
         )
@@ -210,16 +223,22 @@ def arena(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
 @pytest.mark.parametrize("stranger", rows(), ids=lambda stranger: stranger.__name__)
 def test_an_attack_does_no_harm(arena: Arena, stranger: Stranger) -> None:
     attacked = arena.begin()
+    attacked.is_flooded |= stranger is gossip.joins_with_thousands
+    gossip_heals = not (attacked.is_flooded and stranger in FALSE_CLAIMS)
     latencies: list[float] = []
     try:
         while not latencies or (min(latencies) > LATENCY_MAX_S and len(latencies) < TRIES_MAX):
             began_at = time.monotonic()
             stranger(attacked.target)
-            latencies.append(attacked.check(began_at))
+            latencies.append(attacked.check(began_at, gossip_heals=gossip_heals))
         assert min(latencies) < LATENCY_MAX_S
     except BaseException:
         arena.end()
         raise
+    if not gossip_heals:
+        lost = attacked.load.lost()
+        arena.end()
+        assert lost == []
 
 
 def test_no_acknowledged_write_is_lost(arena: Arena) -> None:

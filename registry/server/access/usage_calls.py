@@ -82,7 +82,7 @@ async def own_usage(server: Server, call: UsageCall) -> TokenUsage:
 
 
 async def gather_usage(server: Server, call: GatherUsageCall) -> list[ServerUsage]:
-    names = {member.id: member.name for member in server.server_members()}
+    names = server.server_names()
     question = UsageCall(call.accessor)
 
     async def ask(server_id: str) -> ServerUsage:

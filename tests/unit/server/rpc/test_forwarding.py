@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -24,6 +25,7 @@ from registry.raft.shell.reports import NEVER_MS
 from registry.rpc.connection import dial
 from registry.rpc.stream import Hello
 from registry.server.rpc import calls
+from registry.server.rpc.calls import FactsCall
 from registry.server.rpc.raft_transport import METHOD, encode_message
 from registry.state.base import ReadOptions, Refused
 from registry.state.catalog.queries import ListNodes
@@ -486,3 +488,15 @@ async def test_a_read_with_a_lost_answer_is_repeated(cluster: LocalCluster) -> N
     leader.network.rpc.handlers[calls.READ] = drop_twice
     assert await value_of(follower, b"a") == b"1"
     assert lost == 2
+
+
+async def test_the_members_are_read_once_for_many_questions_about_the_leader() -> None:
+    """With 2,000 members, a stranger's 2,000 calls stopped a server for half a minute."""
+    async with cluster_of(1) as cluster:
+        server = (await cluster.leader()).server
+        with patch.object(server, "server_members", wraps=server.server_members) as members:
+            for count in (1, 2):
+                server.member_changed(server.settings.facts.as_member())
+                for _ in range(3):
+                    await server.ask(FactsCall())
+                assert members.call_count == count
