@@ -157,6 +157,8 @@ class ApiRequest(msgspec.Struct, frozen=True):
     kept: KeptAnswers | None = None
     #: The bytes of the request, if the same bytes may later get its answer without parsing.
     packet: bytes = b""
+    #: Writes a finished response at once. The handler must still return that response.
+    send_early: Callable[[ApiResponse], None] | None = None
 
     @property
     def token(self) -> str:

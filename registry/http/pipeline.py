@@ -12,7 +12,7 @@ import ipaddress
 import logging
 import re
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import cache
 from typing import Any
 from urllib.parse import unquote
@@ -82,6 +82,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     body: bytes | None = None
     #: The bytes of the request, if it arrived alone in one packet.
     packet: bytes = b""
+    send_early: Callable[[ApiResponse], None] | None = None  # see `ApiRequest`
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
@@ -269,6 +270,7 @@ class RequestPipeline:
             shared=self._shared,
             kept=self._kept,
             packet=b"" if is_seen else incoming.packet,
+            send_early=None if is_seen else incoming.send_early,
         )
         try:
             if is_foreign:

@@ -95,7 +95,9 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
             yield part
 
     agent = cast("AgentFacade", PluginAgent(request.agent, loop))
-    return replace(request, agent=agent, read_body=read_body, read_parts=read_parts, kept=None)
+    return replace(
+        request, agent=agent, read_body=read_body, read_parts=read_parts, kept=None, send_early=None
+    )
 
 
 async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:

@@ -117,9 +117,13 @@ class TurnQueue:
         if self._since_collection >= REQUESTS_PER_COLLECTION:
             self._since_collection = 0
             collect_after_requests()
+        # During a burst, work little: the loop reads all that arrives meanwhile in a single step.
+        is_burst = self._count > 2 * STARTS_PER_TURN and len(self.waiting) > _BACKLOG_MAX
         self._count = 0
         while self.waiting and self._count < STARTS_PER_TURN:
             self.run(self.waiting.popleft())
+            if is_burst:
+                self._count = STARTS_PER_TURN
 
 
 class _Exchange(msgspec.Struct):
@@ -188,7 +192,7 @@ class ApiProtocol(asyncio.Protocol):
     # Called by the event loop
 
     def connection_made(self, transport: Any) -> None:
-        self.transport = transport
+        self.transport, self.is_open = transport, True
         self._server.connections.add(self)
         self.deadline_s = self._loop.time() + self._deadlines.head_s
         peer = transport.get_extra_info("peername")
@@ -202,24 +206,26 @@ class ApiProtocol(asyncio.Protocol):
 
         The end of the client's input also leads here, because it has probably disconnected.
         """
+        self.is_open = False
         self._server.connections.discard(self)
         self._limit.leave(self._client[0])
         self._abandon_requests()
         del self._parser  # it refers back to this object
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes, has_turn: bool = False) -> None:
         if self._held:
             self._release_held()
+        elif len(self._turns.waiting) > _BACKLOG_MAX and not (has_turn or self._is_parsing):
+            self._held = data
+            self._turns.run(self._after_turn)
+            return
         is_alone = self._is_alone(data)
         found = self._pipeline.repeat(data) if is_alone else None
         if isinstance(found, ApiResponse):
             self._write_kept(found)
         elif found is not None:
-            self._held, self._round, self.deadline_s = data, found, 0.0
+            self._held, self._round = data, found
             found.add_done_callback(partial(self._after_round, time.perf_counter()))
-        elif is_alone and len(self._turns.waiting) > _BACKLOG_MAX:  # parsing would stall the loop
-            self._held, self.deadline_s = data, 0.0
-            self._turns.run(self._release_held)
         else:
             self._take_packet(data, is_alone)
 
@@ -237,6 +243,11 @@ class ApiProtocol(asyncio.Protocol):
         self.deadline_s = self._loop.time() + self._deadlines.idle_s
         self._url = b"/"  # the next head is not the first
 
+    def _after_turn(self) -> None:
+        if self._held and self._round is None and not self.transport.is_closing():
+            data, self._held = self._held, b""
+            self.data_received(data, has_turn=True)
+
     def _after_round(self, began_s: float, quorum: asyncio.Future[None]) -> None:
         """Answer the consistent read that waited for this round, or else parse it."""
         is_confirmed = quorum.exception() is None
@@ -251,8 +262,7 @@ class ApiProtocol(asyncio.Protocol):
     def _release_held(self) -> None:
         data, self._held, self._round = self._held, b"", None
         if data and not self.transport.is_closing():
-            self.deadline_s = self._loop.time() + self._deadlines.head_s
-            self._take_packet(data, is_alone=True)
+            self._take_packet(data, self._is_alone(data))
 
     def _take_packet(self, data: bytes, is_alone: bool) -> None:
         self._head_bytes += len(data)  # the end of a head and each part of a body reset it
@@ -414,12 +424,13 @@ class ApiProtocol(asyncio.Protocol):
             self._client,
             body,
             exchange.packet,
+            self._send_early,
         )
         try:
             response = await self._pipeline.answer(incoming)
             if response.stream is not None:
                 await self._send_stream(exchange, response, response.stream)
-            else:
+            elif not exchange.has_started:
                 await self._send(exchange, response.body, response.head)
                 for piece in response.pieces or ():
                     await self._send(exchange, piece)
@@ -489,6 +500,13 @@ class ApiProtocol(asyncio.Protocol):
         else:
             self.transport.write(part)
 
+    def _send_early(self, response: ApiResponse) -> None:
+        """Write the response to the current GET before its task continues, if that is simple."""
+        is_blocked = self._writing_paused or self.transport.is_closing()
+        if self._queue and self._queue[0].keep_alive and not (is_blocked or response.pieces):
+            self._queue[0].has_started = True
+            self._write(response.head, response.body)
+
     def _write(self, head: bytes, body: bytes) -> None:
         head += _end_of_head(time.time() // 1)
         if len(body) > _COPIED_BYTES_MAX:
@@ -552,7 +570,7 @@ class ApiProtocol(asyncio.Protocol):
         elif self.deadline_s and self._reading_paused and len(self._queue) > 1:
             # The client cannot finish its request while it waits for earlier ones.
             self.deadline_s = now_s + self._deadlines.body_s
-        elif 0 < self.deadline_s < now_s:
+        elif 0 < self.deadline_s < now_s and not self._held:
             self.transport.close()
 
     def _reject(self, status: int, text: str, headers: str = "") -> None:

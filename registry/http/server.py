@@ -38,6 +38,9 @@ DRAIN_S = 1.0
 #: closed then.
 STOP_S = 0.1
 
+#: Checking the deadlines of this number of connections takes about a millisecond.
+_SWEPT_PER_TURN = 500
+
 
 class HttpServer:
     """Serves the API of one agent.
@@ -206,10 +209,19 @@ class HttpServer:
     def _sweep(self) -> None:
         """Close expired connections. Repeat every `sweep_s`."""
         loop = asyncio.get_running_loop()
-        now = loop.time()
-        for connection in list(self.state.connections):
-            connection.close_if_expired(now)  # type: ignore[union-attr]
+        _close_expired(list(self.state.connections))
         self._sweeper = loop.call_later(self.deadlines.sweep_s, self._sweep)
+
+
+def _close_expired(connections: list[Any]) -> None:
+    loop = asyncio.get_running_loop()
+    now_s = loop.time()
+    for connection in connections[-_SWEPT_PER_TURN:]:
+        if connection.is_open:
+            connection.close_if_expired(now_s)
+    del connections[-_SWEPT_PER_TURN:]
+    if connections:
+        loop.call_soon(_close_expired, connections)
 
 
 def _create_pipeline(agent: AgentFacade) -> RequestPipeline:

@@ -279,7 +279,9 @@ class KeptAnswers:
                 return await self._next_change(read, options)
 
         with _Blocking(reads, 1):
-            return await self._groups.wait(name, options.wait_ms / 1000, next_change)
+            return await self._groups.wait(
+                name, options.wait_ms / 1000, next_change, read.request.send_early
+            )
 
     async def _next_change(self, read: _Read, options: ReadOptions) -> ApiResponse:
         """Block until the answer changes. A restore ends a read early, whatever its index."""

@@ -13,13 +13,14 @@ from registry.http.api import ApiResponse
 WOKEN_AT_ONCE: Final = 100
 
 _Place = asyncio.Future[ApiResponse | None]
+_Send = Callable[[ApiResponse], None] | None
 
 
 @dataclass(slots=True)
 class _Group:
     """The watchers own the task together: the last one to leave cancels it."""
 
-    places: dict[_Place, None] = field(default_factory=dict)
+    places: dict[_Place, _Send] = field(default_factory=dict)
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -33,18 +34,22 @@ class WatcherGroups:
         return name in self._open
 
     async def wait(
-        self, name: Hashable, wait_s: float, read: Callable[[], Awaitable[ApiResponse]]
+        self,
+        name: Hashable,
+        wait_s: float,
+        read: Callable[[], Awaitable[ApiResponse]],
+        send: _Send = None,
     ) -> ApiResponse | None:
         """Join a group and return its response. A new group gets it from `read`.
 
-        Returns None after `wait_s`. Raises the errors of the read.
+        Returns None after `wait_s`. Raises the errors of the read. `send` gets the response first.
         """
         loop = asyncio.get_running_loop()
         if (group := self._open.get(name)) is None:
             group = self._open[name] = _Group()
             group.task = loop.create_task(self._serve(name, group, read))
         place: _Place = loop.create_future()
-        group.places[place] = None
+        group.places[place] = send
         timer = loop.call_later(wait_s, _release, place, None)
         try:
             if (response := await place) is None:
@@ -67,6 +72,13 @@ class WatcherGroups:
         except Exception as problem:  # each watcher's request reports it
             outcome = problem
         self._close(name, group)
+        if isinstance(outcome, ApiResponse):
+            # Continuing a task costs more than its write, so all writes come first.
+            for count, (place, send) in enumerate(group.places.copy().items(), 1):
+                if send is not None and not place.done():
+                    send(outcome)
+                if not count % WOKEN_AT_ONCE:
+                    await asyncio.sleep(0)
         for count, place in enumerate(list(group.places), 1):
             _release(place, outcome)
             if not count % WOKEN_AT_ONCE:

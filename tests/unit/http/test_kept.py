@@ -192,6 +192,18 @@ async def test_a_request_stays_behind_one_that_waits_for_its_round(single: Serve
         assert (await wire.request(packets[1])).status == 404
 
 
+async def test_packets_keep_their_order_in_a_burst(single: Server) -> None:
+    packets = get("kv/a"), get("kv/none"), get("kv/a?consistent")
+    async with api_of(single) as (api, wire):
+        (connection,) = api.state.connections
+        for count in (3, 2, 1, 3):
+            for _ in range(1000):
+                api._turns.run(lambda: None)
+            for packet in packets[:count]:
+                connection.data_received(packet)
+            assert [(await wire.response()).status for _ in range(count)] == [200, 404, 200][:count]
+
+
 async def test_the_table_is_bounded(single: Server) -> None:
     await single.write(KvSet(key=b"a", value=bytes(100_000)))
     async with api_of(single) as (api, wire):
