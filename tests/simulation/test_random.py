@@ -32,9 +32,17 @@ def test_no_invariant_is_violated(servers: int | None, runs: int) -> None:
         assert sum(summary.snapshots for summary in summaries) > 0
 
 
-def test_a_late_vote_may_elect_a_leader_for_an_old_term() -> None:
-    """It lacks entries that were committed in a later term, which is allowed (I-4)."""
-    outcome = run_one(500_036)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(500_036, id="a late vote elects a leader for an old term"),
+        pytest.param(2627, id="a lone voter with a hanging disk promotes another"),
+        pytest.param(5429, id="learners are far behind"),
+        pytest.param(10_905, id="a candidate loses its disk and votes for another"),
+    ],
+)
+def test_rare_runs_that_are_allowed(seed: int) -> None:
+    outcome = run_one(seed)
     assert isinstance(outcome, Summary), outcome
 
 

@@ -124,6 +124,10 @@ class Checker:
         Its votes still count.
         """
         self.durable_terms[server] = self.disks[server].durable.hard_state.term
+        # Only the candidate itself counts its own vote, so that of a lost election ends here.
+        for (voter, term), candidate in list(self.votes.items()):
+            if voter == candidate == server and self.leaders.get(term) != server:
+                del self.votes[voter, term]
 
     def appending(self, server: str, core: RaftCore, entries: tuple[Entry, ...]) -> None:
         """Check entries that `server` is about to write, before it sends them to any peer."""

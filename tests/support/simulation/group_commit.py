@@ -77,7 +77,8 @@ class GroupCommit:
         life, since = self._life, self._syncing_since
         if since is None:
             return
-        hangs = life.world.schedule.now - since > 2 * T
-        could_hand_over = len(voters(life.core.configuration)) > 1
-        if hangs and could_hand_over and life.core.role is RaftRole.LEADER:
+        now = life.world.schedule.now
+        if len(voters(life.core.configuration)) < 2:
+            self._syncing_since = now  # the time counts only while another voter could take over
+        elif now - since > 2 * T and life.core.role is RaftRole.LEADER:
             raise Violation("I-17", f"{life.server_id} leads although its disk hangs")

@@ -11,6 +11,9 @@ from support.simulation.options import TICK, T
 from support.simulation.requests import Attempt
 from support.simulation.world import World
 
+#: Entries that a server which is behind must gain in one election timeout.
+_CAUGHT_UP_PER_T = 40
+
 
 class Recovery:
     """Continues the run without faults. Raises `Violation` if the cluster does not recover."""
@@ -24,7 +27,10 @@ class Recovery:
         self._wait_until(lambda: self._cluster.leader() is not None, 10 * T, "no leader")
         self._wait_until(self._commits, 10 * T, "nothing is committed")
         self._world.loaded = False
-        self._wait_until(self._all_equal, 30 * T, "servers do not become equal")
+        # A lone voter can be thousands of entries ahead, and some runs send them one by one.
+        applied = [server.disk.written.applied_index for server in self._cluster.servers.values()]
+        limit = (30 + (max(applied) - min(applied)) // _CAUGHT_UP_PER_T) * T
+        self._wait_until(self._all_equal, limit, "servers do not become equal")
         calm_since = self._world.checker.elections
         self._go_on(10 * T)
         if self._world.checker.elections > calm_since + self._disturbances:

@@ -94,7 +94,8 @@ def test_the_state_stays_readable_after_extreme_commands(commands: list[Command]
         except OutOfRange:
             continue
         result = replica.apply(command)
-        decode_result(type(command), encode_result(result))
+        # The leader adds `Rechecked`, so the sender decodes the result of the inner command.
+        decode_result(type(getattr(command, "command", command)), encode_result(result))
     for query in EVERYTHING:
         answer(replica.machine, query)
 
