@@ -121,7 +121,7 @@ class Checker:
         """Accept an older durable term after the disk of `server` was replaced by an earlier state
         of it.
 
-        Its votes still count.
+        Its votes for other servers still count.
         """
         self.durable_terms[server] = self.disks[server].durable.hard_state.term
         # Only the candidate itself counts its own vote, so that of a lost election ends here.
