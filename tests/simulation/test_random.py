@@ -39,6 +39,7 @@ def test_no_invariant_is_violated(servers: int | None, runs: int) -> None:
         pytest.param(2627, id="a lone voter with a hanging disk promotes another"),
         pytest.param(5429, id="learners are far behind"),
         pytest.param(10_905, id="a candidate loses its disk and votes for another"),
+        pytest.param(19_419, id="a transfer of leadership arrives seconds late"),
     ],
 )
 def test_rare_runs_that_are_allowed(seed: int) -> None:

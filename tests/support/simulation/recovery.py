@@ -31,8 +31,13 @@ class Recovery:
         applied = [server.disk.written.applied_index for server in self._cluster.servers.values()]
         limit = (30 + (max(applied) - min(applied)) // _CAUGHT_UP_PER_T) * T
         self._wait_until(self._all_equal, limit, "servers do not become equal")
+        # A delayed message from the time of faults may still hand over the leadership.
+        options = self._world.options
+        delay = options.network.tail_delay_max if options.network.tail else 0
+        under_way = min(5 * T, max(0, options.duration + delay - self._world.schedule.now))
+        self._go_on(under_way)
         calm_since = self._world.checker.elections
-        self._go_on(10 * T)
+        self._go_on(10 * T - under_way)
         if self._world.checker.elections > calm_since + self._disturbances:
             raise Violation("I-17", "elections go on although nothing is wrong any more")
         self._expect_stability()
