@@ -167,10 +167,11 @@ def test_the_tree_works_with_the_keyboard(page: Page, client: Client) -> None:
     expect(tree.get_by_role("treeitem", name="tree")).to_be_visible()
     tree.focus()
     page.keyboard.type("tree")
-    for key in "ArrowRight", "ArrowRight", "ArrowRight", "ArrowRight":
-        page.keyboard.press(key)
+    for child in "branch", "leaf":
+        page.keyboard.press("ArrowRight")  # opens the folder, which loads its content
+        expect(tree.get_by_role("treeitem", name=child)).to_be_visible()
+        page.keyboard.press("ArrowRight")
         expect(tree).to_be_focused()
-    expect(tree.get_by_role("treeitem", name="leaf")).to_be_visible()
     page.keyboard.type("leaf")
     page.keyboard.press("Enter")
     expect(page.get_by_role("main")).to_contain_text("green")
