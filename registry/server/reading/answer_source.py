@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from registry.errors import StorageError, TokenNotFound
-from registry.raft.shell.reports import NEVER_MS
+from registry.server.reading.reads import is_fresh_enough
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
@@ -77,8 +77,7 @@ class AnswerSource:
         if not driver.leader_id or (self._gate is None and not self._others.allow_stale_reads()):
             return NOT_ADMITTED
         contact_ms = driver.last_contact_ms()
-        limit_ms = NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms
-        return contact_ms if contact_ms <= limit_ms else NOT_ADMITTED
+        return contact_ms if is_fresh_enough(contact_ms, options) else NOT_ADMITTED
 
     def rights_of(self, token: str) -> object | None:
         """Return an object that stays the same while the token's rights do.

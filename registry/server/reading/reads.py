@@ -57,6 +57,12 @@ class ReadGate(Protocol):
     def cluster_id(self) -> str: ...
 
 
+def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
+    """Whether a server whose last contact to a leader is this old may answer a stale read."""
+    # Without any contact to a leader, the age of the state is unknown (section 7).
+    return contact_ms <= (NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms)
+
+
 class Reads:
     """Answers queries from one state machine when consensus allows it."""
 
@@ -226,10 +232,7 @@ class Reads:
     async def admit(self, options: ReadOptions) -> str:
         """Wait until this server may answer. Returns the consistency mode of the answer."""
         if options.mode == "stale":
-            contact_ms = self._gate.last_contact_ms()
-            # Without any contact to a leader, the age of the state is unknown (section 7).
-            limit_ms = NEVER_MS - 1 if options.max_stale_ms is None else options.max_stale_ms
-            if contact_ms <= limit_ms:
+            if is_fresh_enough(self._gate.last_contact_ms(), options):
                 return "stale"
         elif options.mode == "default" and self._gate.try_lease_read():
             return "default"
