@@ -35,10 +35,11 @@ from registry.http.api import (
     text_response,
 )
 from registry.http.caching import AnswerCache
-from registry.http.errors import to_response
+from registry.http.errors import to_error, to_response
 from registry.http.formatting import encode_head, format_body, format_short_body
 from registry.http.kept.answers import KeptAnswers, Repetition
 from registry.http.kept.first_reads import KEY_PATTERN, FirstReads
+from registry.http.kept.repeated_writes import RepeatedWrite, RepeatedWrites
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
@@ -46,6 +47,7 @@ from registry.http.routing import Match, RoutedPattern, Router, is_printable, lo
 from registry.http.targets import resolve
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
+from registry.state.base import Refused
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
@@ -133,6 +135,7 @@ class RequestPipeline:
     ) -> None:
         self.agent = agent
         self._kept: KeptAnswers | None = None
+        self._writes: RepeatedWrites | None = None
         self.cache = AnswerCache()
         self._shared = SharedReads()
         #: Tasks that send endless responses.
@@ -174,7 +177,7 @@ class RequestPipeline:
         """Drop the kept answers: they depend on the settings, the plugins and the default token."""
         if self._kept is not None:
             self._kept.close()
-        config, self._kept = self.agent.config, None
+        config, self._kept, self._writes = self.agent.config, None, None
         # A rate limit counts each read at the backend.
         if config.performance.kept_answers_mb and config.limits.rpc_rate < 0:
             finish = self._finish if self._middleware is None else None
@@ -182,6 +185,7 @@ class RequestPipeline:
             differ = config.http_config.block_endpoints or self.router.has_routes_below(KEY_PATTERN)
             first_reads = None if differ else FirstReads(self._finish_short)
             self._kept = KeptAnswers(self.agent, finish, self._timer, first_reads)
+            self._writes = None if differ else RepeatedWrites(config.limits.kv_max_value_size)
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._kept is not None:
@@ -198,6 +202,25 @@ class RequestPipeline:
         if self._kept is None or logger.isEnabledFor(logging.DEBUG):
             return None
         return self._kept.repeat(packet, round_began_s)
+
+    def find_write(self, packet: bytes, address: str) -> RepeatedWrite | None:
+        """Like `RepeatedWrites.find`. None means that the request needs `answer`."""
+        if self._writes is None or not self._writes.models or logger.isEnabledFor(logging.DEBUG):
+            return None
+        return self._writes.find(packet, address)
+
+    async def repeat_write(self, write: RepeatedWrite, client: tuple[str, int]) -> ApiResponse:
+        """Like `answer`, for a result of `find_write`."""
+        started_s, response = time.perf_counter(), write.success
+        try:
+            if type(result := await write.model.agent.write(write.command)) is Refused:
+                raise to_error(result)
+        except Exception as problem:  # every error gets a response
+            request = msgspec.structs.replace(write.model, client=client)
+            response = _error_response(request, KEY_PATTERN.encode() + write.key, b"", problem)
+            await self._finish(request, response)
+        self._timer("PUT", KEY_PATTERN)((time.perf_counter() - started_s) * 1000)
+        return response
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
         """Return the finished response. Errors of handlers become responses, too."""
@@ -256,6 +279,7 @@ class RequestPipeline:
         hosts, headers = self._allowed_hosts, incoming.headers
         is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
         is_seen = is_foreign or self._middleware is not None or self.sees_each_request
+        packet, writes = b"" if is_seen else incoming.packet, self._writes
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
@@ -269,7 +293,7 @@ class RequestPipeline:
             pattern=match.endpoint.pattern,
             shared=self._shared,
             kept=self._kept,
-            packet=b"" if is_seen else incoming.packet,
+            packet=packet if incoming.method == "GET" else b"",
             send_early=None if is_seen else incoming.send_early,
         )
         try:
@@ -286,14 +310,17 @@ class RequestPipeline:
                     lambda request: self._handle_safely(request, incoming, match.endpoint),
                 )
         except Exception as problem:  # every error gets a response
-            response = _error_response(request, incoming, problem)
+            response = _error_response(request, incoming.raw_path, incoming.query, problem)
         took_ns = time.perf_counter_ns() - started
         self._timer(request.method, request.pattern)(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
-            latency = format_duration(took_ns)
-            logger.debug("Request finished: %s latency=%s", _described(request, incoming), latency)
+            described = _described(request, incoming.raw_path, incoming.query)
+            logger.debug("Request finished: %s latency=%s", described, format_duration(took_ns))
         if not response.head:
             await self._finish(request, response)
+        is_plain_write = packet.startswith(b"PUT /v1/kv/") and not incoming.query
+        if is_plain_write and writes is not None and response.status == 200:
+            writes.learn(packet, request, response)
         return response
 
     async def _handle_safely(
@@ -302,7 +329,7 @@ class RequestPipeline:
         try:
             return await self._handle(request, endpoint)
         except Exception as problem:  # as in `_serve`
-            return _error_response(request, incoming, problem)
+            return _error_response(request, incoming.raw_path, incoming.query, problem)
 
     async def _handle(self, request: ApiRequest, endpoint: RoutedPattern) -> ApiResponse:
         if self._blocked and request.path.startswith(self._blocked):
@@ -342,9 +369,10 @@ def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
 
 
 def _error_response(
-    request: ApiRequest, incoming: IncomingRequest, problem: Exception
+    request: ApiRequest, path: bytes, query: bytes, problem: Exception
 ) -> ApiResponse:
-    logger.error("Request error: %s error=%s", _described(request, incoming), _quoted(str(problem)))
+    described = _described(request, path, query)
+    logger.error("Request error: %s error=%s", described, _quoted(str(problem)))
     response = to_response(problem)
     is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
     if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
@@ -369,18 +397,16 @@ def _metric_name(method: str, pattern: str) -> str:
     return ".".join(["http", method, *parts])
 
 
-def _described(request: ApiRequest, incoming: IncomingRequest) -> str:
+def _described(request: ApiRequest, path: bytes, query: bytes) -> str:
     """Describe a request for the log. Hide ACL tokens, in the query and in ACL paths."""
-    url = incoming.raw_path.decode("latin-1")
+    url = path.decode("latin-1")
     if request.pattern.startswith("/v1/acl/") and request.argument:
         url = f"{request.pattern}<hidden>"
-    if incoming.query:
-        url += "?" + "&".join(
-            map(_without_token, re.split("[&;]", incoming.query.decode("latin-1")))
-        )
+    if query:
+        url += "?" + "&".join(map(_without_token, re.split("[&;]", query.decode("latin-1"))))
     if len(url) > _SHOWN_URL_MAX:
         url = f"{url[:_SHOWN_URL_MAX]}…({len(url)} characters)"
-    return f"method={request.method} url={url} from={format_address(incoming.client)}"
+    return f"method={request.method} url={url} from={format_address(request.client)}"
 
 
 def _without_token(parameter: str) -> str:

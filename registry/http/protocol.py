@@ -31,6 +31,7 @@ from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_af
 from registry.http.api import TEXT_TYPE, ApiResponse
 from registry.http.deadlines import Deadlines
 from registry.http.formatting import STATUS_LINES, encode_head
+from registry.http.kept.repeated_writes import RepeatedWrite
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 
 logger = logging.getLogger("registry.http")
@@ -135,6 +136,7 @@ class _Exchange(msgspec.Struct):
     headers: dict[str, str]
     keep_alive: bool
     expects_continue: bool
+    write: RepeatedWrite | None = None  # if set, the request was not parsed
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
@@ -220,8 +222,11 @@ class ApiProtocol(asyncio.Protocol):
             self._turns.run(self._after_turn)
             return
         is_alone = self._is_alone(data)
-        found = self._pipeline.repeat(data) if is_alone else None
-        if isinstance(found, ApiResponse):
+        if not is_alone:
+            self._take_packet(data, is_alone)
+        elif data[:4] != b"GET ":
+            self._take_write(data)
+        elif isinstance(found := self._pipeline.repeat(data), ApiResponse):
             self._write_kept(found)
         elif found is not None:
             self._held, self._round = data, found
@@ -230,13 +235,20 @@ class ApiProtocol(asyncio.Protocol):
             self._take_packet(data, is_alone)
 
     def _is_alone(self, data: bytes) -> bool:
-        """Whether the packet starts a short GET, and its response could be written at once."""
+        """Whether the packet starts a short request, and its response could be written at once."""
         return (
-            data[:4] == b"GET "
-            and not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
+            not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
             and self._farewell is None
             and len(data) <= _PACKET_BYTES_MAX
         )
+
+    def _take_write(self, data: bytes) -> None:
+        if (write := self._pipeline.find_write(data, self._client[0])) is None:
+            self._take_packet(data, is_alone=True)
+            return
+        self._queue.append(_Exchange("PUT", write.key, "1.1", {}, True, False, write))
+        self.deadline_s, self._url = 0.0, b"/"
+        self._turns.run(self._start)
 
     def _write_kept(self, response: ApiResponse) -> None:
         self._write(response.head, response.body)
@@ -408,14 +420,12 @@ class ApiProtocol(asyncio.Protocol):
         else:
             self.deadline_s = self._loop.time() + self._deadlines.idle_s
 
-    async def _answer(self, exchange: _Exchange) -> None:
-        if not self._queue:
-            return  # abandoned, perhaps for a broken body; the cancellation may come later
+    def _incoming(self, exchange: _Exchange) -> IncomingRequest:
         path, query = _split_target(exchange.target)
         is_whole = exchange is not self._receiving and not exchange.expects_continue
         body = (self._take_body(exchange) if exchange.unread else b"") if is_whole else None
         receive = partial(self._receive, exchange)
-        incoming = IncomingRequest(
+        return IncomingRequest(
             exchange.method,
             path,
             query,
@@ -426,8 +436,15 @@ class ApiProtocol(asyncio.Protocol):
             exchange.packet,
             self._send_early,
         )
+
+    async def _answer(self, exchange: _Exchange) -> None:
+        if not self._queue:
+            return  # abandoned, perhaps for a broken body; the cancellation may come later
         try:
-            response = await self._pipeline.answer(incoming)
+            if exchange.write is not None:
+                response = await self._pipeline.repeat_write(exchange.write, self._client)
+            else:
+                response = await self._pipeline.answer(self._incoming(exchange))
             if response.stream is not None:
                 await self._send_stream(exchange, response, response.stream)
             elif not exchange.has_started:
@@ -436,6 +453,7 @@ class ApiProtocol(asyncio.Protocol):
                     await self._send(exchange, piece)
             exchange.is_answered = True
         except Exception:
+            path, _ = _split_target(exchange.target)
             logger.exception("Request failed: path=%s", path.decode("latin-1"))
             exchange.keep_alive = False
             if not exchange.has_started:

@@ -80,7 +80,8 @@ def trace_journeys() -> dict[str, list[str]]:
 
         def write_key() -> None:
             # Always another value: writing the same one again changes nothing, on a shorter way.
-            agent.client.put("/v1/kv/foo", body=b"%d" % time.monotonic_ns())
+            # A write without any parameter would not be parsed again, which is shorter too.
+            agent.client.put("/v1/kv/foo?parsed", body=b"%d" % time.monotonic_ns())
 
         # Looked at from this thread, which is not traced: a request would add its own files.
         machine = next(each for each in gc.get_objects() if isinstance(each, StateMachine))

@@ -22,11 +22,14 @@ from registry.state.topics import kv_topic
 
 KEY_PATTERN: Final = "/v1/kv/"
 
-#: The key and the rest of a packet. Such a key needs neither decoding nor a redirect.
-_SPLIT: Final = re.compile(rb"GET /v1/kv/((?:[\w-][\w.-]*+/?)++)([ ?].*)", re.DOTALL).fullmatch
+#: Such a key needs neither decoding nor a redirect.
+PLAIN_KEY: Final = rb"(?:[\w-][\w.-]*+/?)++"
+
+#: The key and the rest of a packet.
+_SPLIT: Final = re.compile(rb"GET /v1/kv/(%b)([ ?].*)" % PLAIN_KEY, re.DOTALL).fullmatch
 
 #: Each kind of client has its own headers, and each token too. The oldest model is dropped.
-_MODELS_MAX: Final = 256
+MODELS_MAX: Final = 256
 
 
 class FirstReads:
@@ -41,7 +44,7 @@ class FirstReads:
         """Take the answered read of one key as a model."""
         found = _SPLIT(request.packet)
         if found and found[2] not in self._models and kept.options.mode != "consistent":
-            if len(self._models) >= _MODELS_MAX:
+            if len(self._models) >= MODELS_MAX:
                 del self._models[next(iter(self._models))]
             self._models[found[2]] = request, msgspec.structs.replace(kept, response=None)
 

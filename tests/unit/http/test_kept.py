@@ -16,6 +16,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from registry.config.values import AgentConfig, Performance
+from registry.errors import OutcomeUnknown
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
 from registry.http.api import ApiResponse
 from registry.http.kept.table import PACKETS_MAX, AnswerTable
@@ -168,6 +169,62 @@ async def test_only_plain_keys_are_read_without_parsing(single: Server) -> None:
             packet = get(f"kv/{key}")
             assert (api.request_pipeline.repeat(packet) is not None) == is_plain
             assert undated(await kept.request(packet)) == undated(await plain.request(packet))
+
+
+def put(key: str, value: bytes, header: str = "A: b") -> bytes:
+    head = f"PUT /v1/kv/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(value)}"
+    return f"{head}\r\n{header}\r\n\r\n".encode() + value
+
+
+async def test_repeated_writes_equal_parsed_ones(single: Server) -> None:
+    chance, repeated = random.Random(SEED), 0
+    keys = "a", "b/c.d/", "b//c", "%61", "a?cas=0", "a?flags=3", "b#c"
+    headers = "A: b", "Accept-Encoding: gzip", "X-Consul-Namespace: n", "Origin: http://else.where"
+    async with api_of(single) as (api, kept), api_of(single, 0) as (_, plain):
+        for _ in range(200):
+            value = chance.choice((b"", b"\r\n\r\n", put("c", b""), chance.randbytes(999)))
+            packet = put(chance.choice(keys), value, chance.choice(headers))
+            repeated += api.request_pipeline.find_write(packet, "127.0.0.1") is not None
+            assert api.request_pipeline.find_write(packet, "127.0.0.2") is None
+            found, expected = [
+                [undated(await wire.request(each)) for each in (packet, get("kv/?recurse"))]
+                for wire in (kept, plain)
+            ]
+            assert found == expected, (f"{SEED=}", packet)
+    assert repeated > 5
+
+
+async def test_a_repeated_write_is_one_whole_request(single: Server) -> None:
+    async with api_of(single) as (api, wire):
+        for _ in range(2):
+            await wire.request(put("a", b"1"))
+        (connection,) = api.state.connections
+        read = get("kv/a?raw")
+        for value, packets in {
+            b"2": (put("a", b"2"), read),
+            b"3": (put("a", b"3") + read,),
+            b"45": (put("a", b"45")[:-1], b"5", read),
+        }.items():
+            for packet in packets:
+                connection.data_received(packet)
+            assert [(await wire.response()).body for _ in range(2)] == [b"true", value]
+        with patch.object(single.driver, "submit", side_effect=OutcomeUnknown("lost")) as submit:
+            assert ((await wire.request(put("a", b"6"))).status, submit.call_count) == (500, 1)
+
+
+async def test_a_repeated_write_needs_its_right_and_obeys_the_limit() -> None:
+    async with guarded_agent(limits={"kv_max_value_size": 4}) as api:
+        writer = await api.issue(rules(key="app/:write"))
+        async with connect((await api.send("GET status/leader", "")).url.port) as wire:
+
+            async def status(key: str, value: bytes = b"1") -> int:
+                packet = put(key, value, f"X-Consul-Token: {writer.secret}")
+                return (await wire.request(packet)).status
+
+            assert [await status(key) for key in ("app/a", "app/b", "c")] == [200, 200, 403]
+            assert await status("app/a", b"12345") == 413
+            await api.ok(f"DELETE acl/policy/{writer.policy}")
+            assert await status("app/a") == 403
 
 
 async def test_a_model_does_not_open_other_keys() -> None:
