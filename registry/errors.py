@@ -112,6 +112,14 @@ class NoLeader(Unavailable):
         super().__init__(f"No cluster leader: {reason}" if reason else "No cluster leader")
 
 
+class EngineUnavailable(Unavailable):
+    """A call to the log engine failed. `reason` is for operators: it may name hosts and users."""
+
+    def __init__(self, engine: str, reason: str) -> None:
+        self.engine, self.reason = engine, reason
+        super().__init__(f"the log engine {engine} is unavailable: {reason}")
+
+
 class NoPath(Unavailable):
     """No server of the requested datacenter is known."""
 

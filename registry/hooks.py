@@ -10,7 +10,7 @@ return, the effect of an exception, and the registry version that introduced it.
 log, the metrics and `/v1/agent/plugins` name a plugin that raises, and the agent continues.
 Replicated state never depends on a plugin.
 
-No plugin code runs in the agent's main thread, except the configured storage engine. Async
+No plugin code runs in the agent's main thread, except the storage and log engines in use. Async
 functions run on an event loop that belongs to the plugin. Other functions run in worker threads of
 the plugin and may block. Each call has a time limit. "Once at start" may be later for a plugin with
 required settings: its hooks are called when a reload provides these.
@@ -141,6 +141,76 @@ class StorageEngine(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     open: Callable[[Path], Any]
     durable: bool = True
+
+
+class AppendRefused(Exception):
+    """Raised by `ExternalLog.append` for an old epoch or a wrong position. Nothing was written."""
+
+
+class LogTrimmed(Exception):
+    """Raised by `ExternalLog.read` if `trim` has deleted the first entry that was asked for."""
+
+
+class ExternalLog(Protocol):
+    """One named log in an engine. Entries are bytes, at the positions 1, 2, 3, …
+
+    All calls but `wait` are linearizable among all servers, and durable when they return. They run
+    on the agent's event loop, several at a time, and must not block it. The agent cancels a call
+    after a few seconds. After that, and after any exception that is not named here, the outcome
+    counts as unknown; the next call must connect again if necessary.
+    """
+
+    async def claim(self, holder: str, ttl_s: float) -> int:
+        """Take or renew the right to append, and return its epoch; 0 while another holder has it.
+
+        A claim lasts at least `ttl_s` from the start of the call. If it is not renewed, a rival
+        that keeps asking gets it about `ttl_s` after its first attempt, or sooner. A new holder
+        gets the next epoch, beginning with 1. A timely renewal keeps the epoch. With a `ttl_s` of
+        0, the call only ends this holder's claim, if it has one, and returns 0.
+        """
+        ...
+
+    async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
+        """Append all entries or none: 1 to 256 of them, 1.1 MiB at most.
+
+        Raises `AppendRefused` unless `epoch` is the latest one and `first` the next position. So a
+        repeated call is refused too.
+        """
+        ...
+
+    async def read(self, first: int) -> Sequence[bytes]:
+        """Return entries from this position on: a few MiB at most, and none only beyond the end.
+
+        Raises `LogTrimmed`.
+        """
+        ...
+
+    async def wait(self, after: int) -> None:
+        """Return once the log has an entry after this position, perhaps at once. It has no time
+        limit, may return too early now and then, and is often cancelled."""
+        ...
+
+    async def trim(self, to: int) -> None:
+        """Delete the entries up to this position, which is never the last one. Those that were
+        appended together with a later entry may stay. A cancelled call keeps its progress."""
+        ...
+
+    async def close(self) -> None:
+        """Release connections and tasks. The claim stays."""
+        ...
+
+
+class LogEngine(msgspec.Struct, frozen=True, kw_only=True):
+    """An engine that keeps the replicated log in place of Raft.
+
+    `log_engine` in the configuration and `registry operator migrate` select it by name. `open`
+    receives the plugin's settings and the name of a log: lower-case letters, digits and dashes. An
+    unknown name is an empty log. `open` runs in a worker thread, so it may import libraries and
+    read certificates, but it does not connect. `registry.testing.log_engine` tests the contract.
+    """
+
+    name: str
+    open: Callable[[Any, str], ExternalLog]
 
 
 class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.raft.messages import Segment
+
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Limits and timing of one core. Times are in ticks; T, the election timeout, is
@@ -11,6 +13,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     cluster_id: str = ""
+    #: A core serves one segment of the log. After a seal, the driver creates the next core.
+    segment: Segment = Segment()
     election_ticks: int = 20
     #: Leader stickiness: a server that heard from the leader within this time refuses to help
     #: replace it (R-15, R-16). 0 means T. Leases rest on it, and after a known death of the leader

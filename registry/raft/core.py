@@ -31,7 +31,7 @@ from registry.raft.follower import handle_append, handle_heartbeat, handle_snaps
 from registry.raft.invariants import InvariantViolated
 from registry.raft.leader import Leader
 from registry.raft.log import LogReader, RaftLog
-from registry.raft.membership import ConfigChange
+from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import (
     ABSTAINS,
     AnyMessage,
@@ -223,6 +223,24 @@ class RaftCore:
         """Whether this server ignores all messages until `take_part` is called."""
         return self._is_silent
 
+    @property
+    def is_sealed(self) -> bool:
+        """Whether the latest configuration, committed or not, ends the segment of this core."""
+        return self._replica.is_sealed
+
+    @property
+    def snapshot_floor(self) -> int:
+        """The lowest index of a snapshot from which a peer can continue."""
+        return self._log.first_index - 1
+
+    def accepts(self, message: AnyMessage) -> bool:
+        """Whether the message is for this server and this cluster, and the server is not silent."""
+        return not (
+            self._is_silent
+            or message.receiver != self.config.id
+            or message.cluster_id != self.config.cluster_id
+        )
+
     def ticks_to_work(self) -> int | None:
         """Ticks that the driver may sleep without input: until the next heartbeat or the election
         timeout. None on a leader without peers, where nothing depends on the time."""
@@ -245,12 +263,7 @@ class RaftCore:
     def receive(self, message: AnyMessage) -> None:
         """Handle a message from a peer. Unknown messages, and those for others, are dropped."""
         handler = self._handlers.get(type(message))
-        if (
-            handler is None
-            or self._is_silent
-            or message.receiver != self.config.id
-            or message.cluster_id != self.config.cluster_id
-        ):
+        if handler is None or not self.accepts(message):
             self.dropped_messages += 1
             return
         handler(message)
@@ -283,7 +296,7 @@ class RaftCore:
         items = [data] if isinstance(data, bytes) else data
         return self._leader_or_raise().propose(items, kind)
 
-    def propose_configuration(self, change: ConfigChange) -> tuple[int, int]:
+    def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
         """Append a membership change; returns its (term, index).
 
         Raises `NotLeader`; `ChangeRejected` if the change is not allowed; `ChangePending` if an
@@ -319,6 +332,23 @@ class RaftCore:
         that may not campaign (R-19)."""
         if self._leader is None and self._may_campaign():
             self._campaign("asked-to")
+
+    def commit_seal(self, seal: LogPosition) -> None:
+        """Record that this entry is committed, as a server of the next segment reports."""
+        if self._log.term(seal.index) == seal.term:
+            self._log.commit_to(seal.index)
+
+    def succeed(self, former: RaftCore) -> None:
+        """Take over from this server's core of an earlier segment. No promise leaves before the
+        next sync, which makes the change of the segment durable."""
+        self._handed_hard_state = self._replica.durable_hard_state = HardState()
+        self._abstains_until = former._abstains_until - former._replica.now
+        if (ticks := former.last_contact_ticks) is not None:
+            self._led_at = -ticks
+        has_led = former.role is RaftRole.LEADER or self._replica.voters == (self.id,)
+        # Stickiness protects a lease, and no leader can have one before the segment's first term.
+        if has_led and self.term == self.config.segment.first_term and self._may_campaign():
+            self._campaign("migration", transfer=True)
 
     def persisted(self, token: int) -> None:
         """Record that the content of every `Ready` up to `token` is durable."""
@@ -402,6 +432,9 @@ class RaftCore:
         """End all leases: more time has passed than was counted in ticks (R-37)."""
         if self._leader is not None:
             self._leader.clock_jumped()
+        elif self._role is RaftRole.CANDIDATE and len(self._replica.voters) > 1:
+            # `take_part` relies on the end of each campaign after 2 T.
+            self._become_follower(self.term, "", "clock-jumped")
 
     # -- output ------------------------------------------------------------------------------
 
@@ -532,6 +565,8 @@ class RaftCore:
         replica = self._replica
         if self._is_silent or self._may_have_forgotten(self._log.position):
             return False
+        if not self.config.segment.has_term(self.term):
+            return False  # `take_part` has shown that the cluster is in a later segment
         return (replica.is_voter or replica.is_being_removed) and not replica.disk_is_stuck
 
     def _may_have_forgotten(self, position: LogPosition) -> bool:

@@ -22,8 +22,10 @@ from registry.raft.membership import (
     ChangeRejected,
     ConfigChange,
     Promote,
+    Seal,
     encode_configuration,
     next_configuration,
+    sealed_configuration,
     voter_ids,
 )
 from registry.raft.messages import (
@@ -34,6 +36,7 @@ from registry.raft.messages import (
     EntryKind,
     HeartbeatReply,
     HeartbeatRequest,
+    LogPosition,
     TimeoutNow,
     VotingRole,
 )
@@ -133,12 +136,12 @@ class Leader:
     def _check_accepting(self) -> None:
         if self._transfer is not None:
             raise TransferInProgress(self._transfer.target)
-        if self._removal_round:
+        if self._removal_round or self._replica.is_sealed:
             raise TransferInProgress("")
 
     # -- membership --------------------------------------------------------------------------
 
-    def propose_configuration(self, change: ConfigChange) -> tuple[int, int]:
+    def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
         """Append the next configuration, in force at once (R-40); returns its (term, index).
 
         A change without effect appends a barrier instead, so that the caller has an entry to wait
@@ -146,8 +149,12 @@ class Leader:
         """
         self._check_accepting()
         replica, log = self._replica, self._replica.log
-        following = next_configuration(replica.configuration, change)
         index = log.last_index + 1
+        if isinstance(change, Seal):
+            position = LogPosition(replica.term, index)
+            following = sealed_configuration(replica.configuration, change, position)
+        else:
+            following = next_configuration(replica.configuration, change)
         if following is replica.configuration:
             log.append([Entry(index, replica.term, EntryKind.BARRIER)])
             return replica.term, index
@@ -159,7 +166,7 @@ class Leader:
         self.advance_commit()
         return replica.term, index
 
-    def _check_change(self, change: ConfigChange, following: Configuration) -> None:
+    def _check_change(self, change: ConfigChange | Seal, following: Configuration) -> None:
         replica = self._replica
         if replica.configuration.index > replica.log.commit_index:
             raise ChangePending("another membership change is not committed yet; retry")
@@ -171,7 +178,7 @@ class Leader:
         if isinstance(change, Promote):
             self._check_caught_up(change.id)
         voters = voter_ids(following)
-        if voters == replica.voters or change.force:
+        if isinstance(change, Seal) or voters == replica.voters or change.force:
             return
         reachable = sum(1 for voter in voters if self._is_reachable(voter))
         if reachable < majority(len(voters)):
@@ -244,6 +251,9 @@ class Leader:
             # Copies of older entries prove nothing: a later leader may lack these entries (figure
             # 3.7).
             return
+        if replica.is_sealed:
+            # A later leader commits the seal with its no-op, whose index the next segment reuses.
+            index = min(index, replica.configuration.index)
         log.commit_to(index)
         is_removed = not self._counts_self and replica.configuration.index <= index
         if is_removed and not self._removal_round:
@@ -275,6 +285,8 @@ class Leader:
         commit_index = replica.log.commit_index
         if commit_index < self.noop_index:
             return None
+        if replica.is_sealed:
+            return None  # a peer may already write in the next segment
         if not self._voting and self._counts_self:
             return commit_index  # no other server can win an election
         if (
@@ -289,6 +301,8 @@ class Leader:
 
     def _read_index(self) -> int | None:
         """The index for reads of the next round; None before our term's first commit (R-34)."""
+        if self._replica.is_sealed:
+            return None
         return self._replica.log.commit_index if self.has_committed_in_term else None
 
     def _begin_round(self) -> None:

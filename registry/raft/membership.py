@@ -15,7 +15,7 @@ import msgspec
 
 from registry.errors import Rejected, Unavailable
 from registry.raft.invariants import InvariantViolated
-from registry.raft.messages import Configuration, Entry, Peer, VotingRole
+from registry.raft.messages import Configuration, Entry, LogPosition, Peer, Segment, VotingRole
 
 
 class ChangeRejected(Rejected):
@@ -64,8 +64,17 @@ class ChangeAddress(PeerChange, tag="change-address", frozen=True, kw_only=True)
 ConfigChange = AddLearner | Promote | Demote | Remove | ChangeAddress
 
 
+class Seal(msgspec.Struct, frozen=True, kw_only=True):
+    """End this segment of the log, and continue in the named log of an engine, or else on Raft."""
+
+    based_on: int
+    engine: str = ""
+    name: str = ""
+
+
 def new_cluster_id(servers: tuple[Peer, ...], former: str = "") -> str:
-    """The id of a cluster that starts with `servers`; `former` is its id before a recovery.
+    """The id of a cluster that starts with `servers`; `former` is its id before a recovery, or the
+    log engine of a new cluster.
 
     All servers compute the same id independently. Two clusters never share one, because a server
     that lost its disk has a new id. So servers ignore messages from another cluster (R-4).
@@ -91,16 +100,27 @@ def next_configuration(current: Configuration, change: ConfigChange) -> Configur
     changed = _changed(server, change)
     if changed == server:
         return current
+    _validate_basis(current, change)
+    others = [s for s in current.servers if s.id != change.id]
+    following = _sorted(others if changed is None else [*others, changed])
+    if not voter_ids(following):
+        raise ChangeRejected(f"{change.id} is the last voter; promote another server first")
+    return msgspec.structs.replace(following, segment=current.segment)
+
+
+def sealed_configuration(current: Configuration, seal: Seal, at: LogPosition) -> Configuration:
+    """The configuration of a seal at this position. Raises like `next_configuration`."""
+    _validate_basis(current, seal)
+    segment = Segment(current.segment.number + 1, seal.engine, seal.name, at)
+    return Configuration(current.servers, segment=segment)
+
+
+def _validate_basis(current: Configuration, change: ConfigChange | Seal) -> None:
     if change.based_on != current.index:
         raise ChangeRejected(
             f"the configuration has changed since: it is {current.index}, "
             f"not {change.based_on}; look at it again and retry"
         )
-    others = [s for s in current.servers if s.id != change.id]
-    following = _sorted(others if changed is None else [*others, changed])
-    if not voter_ids(following):
-        raise ChangeRejected(f"{change.id} is the last voter; promote another server first")
-    return following
 
 
 def _changed(server: Peer | None, change: ConfigChange) -> Peer | None:

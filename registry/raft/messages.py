@@ -7,6 +7,7 @@ tagged msgspec structs, sent as MessagePack. Receivers ignore unknown fields of 
 from __future__ import annotations
 
 import enum
+from typing import TypedDict
 
 import msgspec
 
@@ -42,11 +43,45 @@ class Peer(msgspec.Struct, frozen=True, array_like=True):
     role: VotingRole = VotingRole.VOTER
 
 
+class LogPosition(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """Term and index of a log's last entry. The greater one is more up to date (thesis 3.6.1)."""
+
+    term: int = 0
+    index: int = 0
+
+
+#: Each segment has its own range of terms, so that two leaders never share a term.
+TERMS_PER_SEGMENT = 1_000_000_000
+
+
+class Segment(msgspec.Struct, frozen=True, array_like=True):
+    """The part of the log between two migrations, and where it is kept.
+
+    An engine without a name marks a new cluster, whose first leader has yet to create the log.
+    """
+
+    number: int = 0  # of the migrations before it
+    engine: str = ""  # "": Raft
+    name: str = ""  # of the log in that engine
+    seal: LogPosition = LogPosition()  # the last entry before it
+
+    @property
+    def first_term(self) -> int:
+        return self.number * TERMS_PER_SEGMENT
+
+    def has_term(self, term: int) -> bool:
+        return term // TERMS_PER_SEGMENT == self.number
+
+
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
-    """The servers, sorted by id, and the index of their log entry (0: not in the log)."""
+    """The servers, sorted by id, and the index of their log entry (0: not in the log).
+
+    `segment` is that of the following entries. An entry that changes it is a *seal*.
+    """
 
     servers: tuple[Peer, ...] = ()
     index: int = 0
+    segment: Segment = Segment()
 
 
 #: Value of `HardState.voted_for` for a server that gives no vote in that term.
@@ -58,13 +93,6 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
 
     term: int = 0
     voted_for: str = ""
-
-
-class LogPosition(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """Term and index of a log's last entry. The greater one is more up to date (thesis 3.6.1)."""
-
-    term: int = 0
-    index: int = 0
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
@@ -86,6 +114,15 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     receiver: str
     term: int
     cluster_id: str = ""
+
+
+class Envelope(TypedDict):
+    """The fields of `Message`, as keyword arguments."""
+
+    sender: str
+    receiver: str
+    term: int
+    cluster_id: str
 
 
 class VoteRequest(Message, tag="vote", frozen=True, kw_only=True):
@@ -163,6 +200,12 @@ class TimeoutNow(Message, tag="timeout-now", frozen=True, kw_only=True):
     """Asks the receiver to campaign at once, to take over the leadership (R-47)."""
 
 
+class Sealed(Message, tag="sealed", frozen=True, kw_only=True):
+    """Tells a server of an earlier segment that this seal is committed."""
+
+    seal: LogPosition
+
+
 AnyMessage = (
     VoteRequest
     | VoteReply
@@ -173,4 +216,5 @@ AnyMessage = (
     | SnapshotChunk
     | SnapshotReply
     | TimeoutNow
+    | Sealed
 )

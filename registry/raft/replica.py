@@ -20,6 +20,7 @@ from registry.raft.messages import (
     Configuration,
     Entry,
     EntryKind,
+    Envelope,
     HardState,
 )
 from registry.raft.ready import ReadState
@@ -80,6 +81,7 @@ class Replica:
         "failed_reads",
         "hard_state",
         "id",
+        "is_sealed",
         "leader_round",
         "log",
         "now",
@@ -136,6 +138,10 @@ class Replica:
 
     # -- promises ----------------------------------------------------------------------------
 
+    def envelope(self, receiver: str) -> Envelope:
+        cluster_id = self.config.cluster_id
+        return Envelope(sender=self.id, receiver=receiver, term=self.term, cluster_id=cluster_id)
+
     def send(self, message: AnyMessage) -> None:
         """Send a message that needs no durable data."""
         self.at_once.append(message)
@@ -181,6 +187,7 @@ class Replica:
     def set_configuration(self, configuration: Configuration) -> None:
         self.configuration = configuration
         self.voters = voter_ids(configuration)
+        self.is_sealed = configuration.segment.number > self.config.segment.number
 
     def configuration_before(self, index: int) -> Configuration:
         """The configuration that was in force just before the entry at `index`.

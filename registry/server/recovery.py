@@ -30,7 +30,15 @@ import msgspec
 from registry.errors import ConfigError, StorageError
 from registry.private_files import make_private_directory, remove_tree
 from registry.raft.membership import new_cluster_id
-from registry.raft.messages import Configuration, HardState, Peer, SnapshotMeta, VotingRole
+from registry.raft.messages import (
+    TERMS_PER_SEGMENT,
+    Configuration,
+    HardState,
+    Peer,
+    Segment,
+    SnapshotMeta,
+    VotingRole,
+)
 from registry.raft.shell.disk import DiskLog, ServerIdentity
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
@@ -187,15 +195,17 @@ def _recover(
     while (applied := machine.applied_index) < index:
         machine.apply(log.entries(applied + 1, index + 1, _APPLY_BYTES))
     term = log.term(index) or 0
+    last_term = max(log.hard_state.term, term)
+    # The cluster continues on Raft: its log engine may be the part that was lost.
     meta = SnapshotMeta(
         id=f"{term}-{index}",
         index=index,
         term=term,
-        configuration=Configuration(servers, index),
+        configuration=Configuration(servers, index, Segment(last_term // TERMS_PER_SEGMENT)),
     )
     recovered = ServerIdentity(identity.server_id, new_cluster_id(servers, identity.cluster_id))
     # A term without any vote, so an election that was in progress is void.
-    log.recover(meta, HardState(max(log.hard_state.term, term) + 1), recovered, order)
+    log.recover(meta, HardState(last_term + 1), recovered, order)
     store.sync()
     logger.warning(
         "recovered by hand: index=%d cluster=%s servers=[%s]",

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
-from registry.raft.messages import Configuration
+from registry.hooks import ExternalLog
+from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
@@ -24,6 +25,7 @@ from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
+from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 
 DATACENTER = "dc1"
@@ -66,11 +68,15 @@ class LocalServer:
         servers: Sequence[RaftServer],
         hold_timeout_s: float,
         raft: RaftSettings,
+        engines: Mapping[str, MemoryEngine],
+        first_engine: str,
     ) -> None:
+        self.engines = engines
         self.number = number
         self.store = MemoryStore()
         me = servers[number]
-        bootstrap(self.store, Configuration(tuple(servers)), ServerIdentity(me.id, ""))
+        first = Configuration(tuple(servers), segment=Segment(engine=first_engine))
+        bootstrap(self.store, first, ServerIdentity(me.id, ""))
         self._hold_timeout_s, self._raft = hold_timeout_s, raft
         #: Creation time of its data directory, if it had one.
         self.born_at = 1
@@ -102,6 +108,7 @@ class LocalServer:
             settings=self._raft,
             rng=random.Random(number),
             born_at=self.born_at,
+            open_log=self._open_log,
         )
         self.network.bind()
         facts = LocalServerFacts(
@@ -114,6 +121,9 @@ class LocalServer:
         settings = ServerSettings(facts, hold_timeout_s=self._hold_timeout_s)
         self.server = _Server(settings, machine, self.driver, self.network)
 
+    async def _open_log(self, engine: str, name: str) -> ExternalLog:
+        return self.engines[engine].open(name)
+
     @property
     def is_alive(self) -> bool:
         return self.task is not None and not self.task.done()
@@ -122,13 +132,17 @@ class LocalServer:
 class LocalCluster:
     """Servers s1, s2, … that know each other from the start."""
 
-    def __init__(self, count: int, *, hold_timeout_s: float, raft: RaftSettings) -> None:
+    def __init__(
+        self, count: int, *, hold_timeout_s: float, raft: RaftSettings, engine: str = ""
+    ) -> None:
+        self.engines = {"one": MemoryEngine(), "two": MemoryEngine()}
         self._servers = servers = tuple(
             RaftServer(f"0000000{number}-1111-2222-3333-444444444444", f"127.0.0.1:{port}")
             for number, port in enumerate(free_ports(count), 1)
         )
         self.members = [
-            LocalServer(number, servers, hold_timeout_s, raft) for number in range(count)
+            LocalServer(number, servers, hold_timeout_s, raft, self.engines, engine)
+            for number in range(count)
         ]
         self.tasks: asyncio.TaskGroup | None = None
 
@@ -174,11 +188,11 @@ class LocalCluster:
 
 @asynccontextmanager
 async def cluster_of(
-    count: int, *, hold_timeout_s: float = 7.0, raft: RaftSettings | None = None
+    count: int, *, hold_timeout_s: float = 7.0, raft: RaftSettings | None = None, engine: str = ""
 ) -> AsyncIterator[LocalCluster]:
     """Run a cluster until the block ends."""
     raft = raft or RaftSettings(election_timeout_ms=300)
-    cluster = LocalCluster(count, hold_timeout_s=hold_timeout_s, raft=raft)
+    cluster = LocalCluster(count, hold_timeout_s=hold_timeout_s, raft=raft, engine=engine)
     async with asyncio.TaskGroup() as group:
         cluster.tasks = group
         for member in cluster.members:

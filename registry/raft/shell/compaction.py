@@ -46,8 +46,15 @@ logger = logging.getLogger("registry.raft")
 class Compaction:
     """One server's log compaction and snapshot transfers. Runs on the driver's event loop."""
 
-    def __init__(self, parts: ShellParts, inbox: Inbox, core: Callable[[], RaftCore]) -> None:
-        """`core` returns the current core."""
+    def __init__(
+        self,
+        parts: ShellParts,
+        inbox: Inbox,
+        core: Callable[[], RaftCore],
+        offer: Callable[[SnapshotMeta, str], None],
+    ) -> None:
+        """`core` returns the current core. `offer` passes a snapshot and its sender to it."""
+        self._offer = offer
         self._parts = parts
         self._inbox = inbox
         self._core = core
@@ -129,7 +136,7 @@ class Compaction:
         too_many = applied - base - kept >= settings.compaction_threshold_entries
         kept_bytes = settings.trailing_bytes if base else 0
         too_big = parts.log.bytes_held - kept_bytes >= settings.compaction_threshold_bytes
-        if not (too_many or too_big):
+        if not (too_many or too_big) or self._core().is_sealed:  # the driver cuts at a seal
             return
         pins = self._sent.pins.values() if self._sent is not None else ()
         tail = parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
@@ -168,7 +175,7 @@ class Compaction:
             # The core may have caught up meanwhile. If it still needs the snapshot, it calls
             # `install` within this same step.
             self._prepared = (meta, prepared) if prepared is not None else None
-            self._core().snapshot_received(meta, sender)
+            self._offer(meta, sender)
             if not offered.done():
                 offered.set_result(None)
 

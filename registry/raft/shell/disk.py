@@ -41,6 +41,7 @@ from registry.raft.messages import (
     EntryKind,
     HardState,
     LogPosition,
+    Segment,
     SnapshotMeta,
 )
 from registry.storage.keys import RAFT, decode_u64, encode_u64
@@ -180,6 +181,11 @@ class DiskLog:
         """The latest configuration in the log, committed or not (R-40), else that of the base."""
         return self._configurations[-1] if self._configurations else self._base.configuration
 
+    @property
+    def segment(self) -> Segment:
+        """The segment of all entries here: the log is cut at each seal."""
+        return self._base.configuration.segment
+
     def configuration_at(self, index: int) -> Configuration:
         """The configuration in force after the entry at `index`."""
         for configuration in reversed(self._configurations):
@@ -236,7 +242,9 @@ class DiskLog:
         `LocalProtocolError` if there is Raft state already.
         """
         self._validate_empty()
-        first = Configuration(tuple(sorted(configuration.servers, key=lambda s: s.id)), index=1)
+        first = Configuration(
+            tuple(sorted(configuration.servers, key=lambda s: s.id)), 1, configuration.segment
+        )
         entry = Entry(1, 1, EntryKind.CONFIGURATION, encode_configuration(first))
         self.save(HardState(term=1), [entry])
 

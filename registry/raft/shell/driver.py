@@ -10,6 +10,9 @@ Life of a write on the leader:
 Input waits in `inbox` and `requests` for the next step. `group_commit` syncs the log; `disk`
 explains why the state needs no sync of its own (R-7). `compaction` cuts the log and handles
 snapshots, and `startup` creates the core.
+
+On a log engine the core is a `LoggedConsensus` (`registry.raft.logged`), which has the same inputs
+and the same `Ready`. A migration replaces the core between two steps.
 """
 
 from __future__ import annotations
@@ -20,14 +23,14 @@ import math
 import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from registry.background import in_background
 from registry.errors import NotLeader, Rejected, TimedOut, TooLarge, Unavailable
 from registry.raft.core import RaftCore
-from registry.raft.membership import ConfigChange, voter_ids
+from registry.raft.membership import ConfigChange, Seal, voter_ids
 from registry.raft.messages import (
     AnyMessage,
     Configuration,
@@ -35,20 +38,31 @@ from registry.raft.messages import (
     EntryKind,
     LogPosition,
     SnapshotChunk,
+    SnapshotMeta,
 )
 from registry.raft.ready import RaftRole, Ready, RoleChange
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
-from registry.raft.shell.parts import Machine, ShellParts, Transport
-from registry.raft.shell.reports import NEVER_MS, FollowerView, follower_views, statistics_block
+from registry.raft.shell.parts import Machine, OpenLog, ShellParts, Transport, open_no_log
+from registry.raft.shell.reports import (
+    NEVER_MS,
+    EngineHealth,
+    FollowerView,
+    follower_views,
+    statistics_block,
+)
 from registry.raft.shell.requests import Proposals, Waiters, WaitingReads, fail
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import FileSnapshots, MemorySnapshots
 from registry.raft.shell.startup import CoreStartup
+from registry.raft.shell.strays import StrayMessages
 from registry.storage.store import Store
 from registry.tasks import task_group
+
+if TYPE_CHECKING:
+    from registry.raft.logged.calls import EngineCalls
 
 logger = logging.getLogger("registry.raft")
 
@@ -76,6 +90,7 @@ class RaftDriver:
         clock: Callable[[], float] | None = None,
         reuses_id: bool = False,
         born_at: int = 0,
+        open_log: OpenLog = open_no_log,
     ) -> None:
         """Load and verify the stored state; nothing else happens before `run`.
 
@@ -101,14 +116,14 @@ class RaftDriver:
         snapshots = FileSnapshots(snapshot_directory) if snapshot_directory else MemorySnapshots()
         # Salted with the id: servers with equal seeds must not time out together.
         rng = random.Random(f"{server_id} {(rng or random.Random()).getrandbits(64)}")
-        parts = ShellParts(
-            server_id, store, self._log, machine, snapshots, transport, settings, rng
+        parts = self._parts = ShellParts(
+            server_id, store, self._log, machine, snapshots, transport, settings, rng, open_log
         )
         self._startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
         self._inbox = Inbox(settings.messages_max)
-        self._compaction = Compaction(parts, self._inbox, lambda: self._core)
+        self._compaction = Compaction(parts, self._inbox, lambda: self._core, self._offer)
         self._commit = GroupCommit(parts, self._compaction, self._inbox.wake)
-        #: A request may replace the core while the server is blank, never later.
+        #: Replaced while the server is blank, and for each new segment of the log.
         self._core: RaftCore = self._startup.recover(self._compaction.install)
         self._ticks = Ticks(settings, clock, self._inbox.wake)
         self._clock = self._ticks.clock
@@ -117,7 +132,12 @@ class RaftDriver:
         self._contact_at_s: float | None = None
         self._proposals = Proposals(settings, self._inbox.wake)
         self._reads = WaitingReads()
+        self._strays = StrayMessages(parts, self._compaction, self._clock)
+        self.engine_health = EngineHealth()
+        self._engine: tuple[EngineCalls, asyncio.Task[None]] | None = None
         self._is_running = False
+        #: False also while a new cluster waits for its engine: Raft's leader is not shown then.
+        self._is_serving = False
         self._has_ended = False
         self._leader_changed = Waiters()
         self._leadership_ended = Waiters()
@@ -153,9 +173,11 @@ class RaftDriver:
 
     def _begin(self, tasks: asyncio.TaskGroup) -> None:
         self._is_running = True
+        self._is_serving = not self._is_founding
         self._tasks = tasks
         self._commit.begin()
         self._compaction.begin(tasks)
+        self._follow_engine()
         if voter_ids(self.configuration) == (self.server_id,):
             # No other server can lead, so there is no reason to wait for the timeout.
             self._core.campaign()
@@ -163,7 +185,7 @@ class RaftDriver:
 
     def _fail_all_requests(self) -> None:
         """Mark the loop as ended, and fail all waiting requests."""
-        self._is_running, self._has_ended = False, True
+        self._is_running, self._is_serving, self._has_ended = False, False, True
         self._ticks.sleep(None)
         self._forget_times()
         self._proposals.end()
@@ -194,7 +216,7 @@ class RaftDriver:
         for request in self._inbox.take_requests():
             request()
         core = self._core
-        self._proposals.append_to(core, is_syncing=not self._commit.is_idle)
+        self._proposals.append_to(core, is_syncing=not (self._engine or self._commit.is_idle))
         self._reads.begin(core)
         entries = 0
         while core.has_ready():
@@ -204,8 +226,12 @@ class RaftDriver:
             ready = core.ready()
             entries += len(ready.entries) + len(ready.committed)
             self._execute(ready)
+        if core.is_sealed:
+            self._cut_at_seal()
+        if self._engine is not None:
+            self._engine[0].stepped()
         self._publish_configuration()
-        self._ticks.sleep(core.ticks_to_work())
+        self._ticks.sleep(self._core.ticks_to_work())
         self._forget_times()  # a callback may have asked in the middle of the step
 
     def _forget_times(self) -> None:
@@ -213,6 +239,9 @@ class RaftDriver:
 
     def _deliver(self, message: AnyMessage) -> None:
         core = self._core
+        if not core.config.segment.has_term(message.term):
+            self._strays.handle(message, core)
+            return
         if isinstance(message, SnapshotChunk):
             # The core validates the sender and resets its timers; it does not need the data.
             core.receive(msgspec.structs.replace(message, data=b""))
@@ -278,10 +307,14 @@ class RaftDriver:
             change.leader_id or "unknown",
         )
         # The leader's other tasks stop before any request learns that leadership is lost (R-68).
-        self.on_role_change(change)
+        if not self._is_founding:
+            self.on_role_change(change)
+        elif change.role is RaftRole.LEADER:
+            self._found_on_engine()
         self._leader_changed.resolve()
         if change.role is not RaftRole.LEADER:
-            self._proposals.fail_appended("leadership was lost before the command was committed")
+            lost = "leadership was lost before the command was committed"
+            self._proposals.fail_appended(self.outage or lost)
             self._reads.leadership_lost(self._core.leader_id)
             self._leadership_ended.resolve()
             self._compaction.leadership_lost()
@@ -290,8 +323,94 @@ class RaftDriver:
         configuration = self._core.configuration
         if configuration is not self._published_configuration:
             self._published_configuration = configuration
+            self._is_serving = not self._is_founding
             self._transport.set_peers(configuration)
             self._configuration_changed.resolve()
+
+    # -- segments ----------------------------------------------------------------------------
+
+    @property
+    def _is_founding(self) -> bool:
+        """Whether this is a new cluster that has not reached the engine of its first entry yet."""
+        log = self._log
+        return not log.segment.number and bool(log.configuration_at(1).segment.engine)
+
+    def _found_on_engine(self) -> None:
+        from registry.raft.logged.migration import found_on_engine
+
+        assert self._tasks is not None, "the loop is running"
+        seal = self.change_configuration
+        self._tasks.create_task(found_on_engine(self._parts, self._core, self.engine_health, seal))
+
+    def _cut_at_seal(self) -> None:
+        """Enter the next segment, once the seal is applied and the old core's writes are done."""
+        configuration = self._core.configuration
+        seal = configuration.segment.seal
+        if self._core.applied_index == seal.index and self._commit.is_idle:
+            name = f"{seal.term}-{seal.index}"
+            self._log.finish_install(SnapshotMeta(name, seal.index, seal.term, configuration))
+            self._enter_segment()
+
+    def _offer(self, meta: SnapshotMeta, sender: str) -> None:
+        """Pass a complete snapshot to the core. One of a later segment needs a new core first."""
+        if meta.configuration.segment.number > self._log.segment.number:
+            if self._held_back or not self._commit.is_idle or meta.index <= self.commit_index:
+                return  # the leader sends it again if necessary
+            self._compaction.install(meta)
+            self._enter_segment()
+        self._core.snapshot_received(meta, sender)
+
+    def _enter_segment(self) -> None:
+        core = self._core = self._startup.successor(self._core)
+        self.engine_health.succeeded()
+        reason = f"the log continues on {core.config.segment.engine or 'raft'}"
+        self._change_role(RoleChange(RaftRole.FOLLOWER, core.term, "", reason))
+        self._published_configuration = None
+        self._publish_configuration()
+        self._follow_engine()
+        for server in core.configuration.servers:
+            if server.id != self.server_id:
+                self._strays.announce(core, server.id)
+        for message in self._strays.take_early():
+            self._inbox.receive(message)
+
+    def _follow_engine(self) -> None:
+        """Start the calls to the engine of this segment, and end those of the segment before."""
+        if self._engine is not None:
+            self._engine[1].cancel()
+            self._engine = None
+        if self._log.segment.name:
+            from registry.raft.logged.calls import EngineCalls
+            from registry.raft.logged.core import LoggedConsensus
+
+            assert isinstance(self._core, LoggedConsensus)
+            assert self._tasks is not None, "the loop is running"
+            calls = EngineCalls(self._core, self._parts, self._inbox, self.engine_health)
+            self._engine = calls, self._tasks.create_task(calls.run(), name="log-engine")
+
+    async def prepare_seal(self, engine: str) -> Seal:
+        """Create a log in this engine ("": Raft), and return the change that moves the cluster
+        there, for `change_configuration`. Raises `EngineUnavailable`."""
+        from registry.raft.logged.migration import create_log
+
+        if not engine:
+            return Seal(based_on=self.configuration.index)
+        return await create_log(self._parts, self._core, engine)
+
+    async def validate_seal(self, seal: Seal) -> None:
+        """Raise `EngineUnavailable` unless this server can read the log that the seal names."""
+        from registry.raft.logged.migration import validate_log
+
+        if seal.engine:
+            await validate_log(self._parts, seal)
+
+    @property
+    def outage(self) -> str:
+        """Why the log engine keeps this server from writing, for any client; "" if it does not."""
+        if self._is_founding or self.engine_health.problem:
+            engine = self._log.segment.engine or self.configuration.segment.engine
+            return f"the log engine {engine} is unavailable"
+        return ""
 
     # -- requests ----------------------------------------------------------------------------
 
@@ -344,11 +463,12 @@ class RaftDriver:
 
     def begin_read(self, consistent: bool = True) -> asyncio.Future[None]:
         """Like `read_barrier`, for a caller without a task."""
-        self._validate_running()
+        if not self._is_serving:
+            raise NotLeader(None)
         self._inbox.wake()
         return self._reads.add(consistent=consistent)
 
-    async def change_configuration(self, change: ConfigChange) -> None:
+    async def change_configuration(self, change: ConfigChange | Seal) -> None:
         """Make one membership change; returns once it is committed (R-41, R-42).
 
         Raises `Rejected` if the change is not allowed, `NotLeader`, `OutcomeUnknown`.
@@ -480,16 +600,16 @@ class RaftDriver:
     @property
     def role(self) -> RaftRole:
         """This server's role; FOLLOWER if its consensus is not running."""
-        return self._core.role if self._is_running else RaftRole.FOLLOWER
+        return self._core.role if self._is_serving else RaftRole.FOLLOWER
 
     @property
     def is_leader(self) -> bool:
-        return self._is_running and self._core.role is _LEADER
+        return self._is_serving and self._core.role is _LEADER
 
     @property
     def leader_id(self) -> str:
         """The leader's id as this server knows it, or "" if unknown or not running."""
-        return (self._core.leader_id or "") if self._is_running else ""
+        return (self._core.leader_id or "") if self._is_serving else ""
 
     @property
     def commit_index(self) -> int:

@@ -51,7 +51,7 @@ class Inbox:
         self.dropped = 0
         self._messages_max = messages_max
         self._messages: list[AnyMessage] = []
-        self._requests: list[Callable[[], None]] = []
+        self._requests: list[Callable[[], object]] = []
         self._is_due = False
         self._sleep: asyncio.Future[None] | None = None
 
@@ -62,7 +62,7 @@ class Inbox:
         self._messages.append(message)
         self.wake()
 
-    def submit(self, request: Callable[[], None]) -> None:
+    def submit(self, request: Callable[[], object]) -> None:
         """Schedule `request` for the next step."""
         self._requests.append(request)
         self.wake()
@@ -99,7 +99,7 @@ class Inbox:
             self.wake()
         return messages
 
-    def take_requests(self) -> list[Callable[[], None]]:
+    def take_requests(self) -> list[Callable[[], object]]:
         requests, self._requests = self._requests, []
         return requests
 

@@ -151,7 +151,7 @@ class LeaderSnapshots:
         parts = self._parts
         async with self._writing:
             latest = parts.snapshots.latest()
-            if latest is not None and latest.index >= parts.log.first_index() - 1:
+            if latest is not None and latest.index >= self._core.snapshot_floor:
                 return latest
             index = parts.machine.applied_index
             term = parts.log.term(index)

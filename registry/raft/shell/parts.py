@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from registry.background import Pace
+from registry.errors import Rejected
+from registry.hooks import ExternalLog
 from registry.raft.messages import AnyMessage, Configuration, Entry
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.settings import RaftSettings
@@ -70,6 +72,14 @@ class Transport(Protocol):
         ...
 
 
+#: Opens a log, given the names of its engine and of the log.
+OpenLog = Callable[[str, str], Awaitable[ExternalLog]]
+
+
+async def open_no_log(engine: str, name: str) -> ExternalLog:
+    raise Rejected("this server has no plugins")
+
+
 @dataclass(frozen=True, slots=True)
 class ShellParts:
     """A server's identity, its stores, its connection to the peers and its limits."""
@@ -82,6 +92,7 @@ class ShellParts:
     transport: Transport
     settings: RaftSettings
     rng: random.Random
+    open_log: OpenLog = open_no_log
     #: Snapshots are written and read in this single thread, never on the event loop.
     executor: ThreadPoolExecutor = field(
         default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import logging
+
 import msgspec
 
+from registry.errors import EngineUnavailable
 from registry.raft.core import RaftCore
 from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import DiskLog
 
+logger = logging.getLogger("registry.raft")
+
 #: Value of `last_contact_ms` if no leader was ever heard: longer than any `max_stale`.
 NEVER_MS = 1 << 53
+
+#: Different reasons that are logged during one outage of an engine.
+_REASONS_MAX = 8
 
 
 class FollowerView(msgspec.Struct, frozen=True):
@@ -25,6 +33,28 @@ class FollowerView(msgspec.Struct, frozen=True):
     match_term: int  # the term of the entry there; 0 = unknown, or compacted away
     silence_ms: int
     is_voter: bool
+
+
+class EngineHealth:
+    """Whether this server's calls to the log engine succeed. Logs each change once."""
+
+    def __init__(self) -> None:
+        self.problem = ""  # why the last call failed; "" if it succeeded
+        self.failures = 0
+        self._logged: set[str] = set()
+
+    def failed(self, error: EngineUnavailable) -> None:
+        self.problem = error.reason
+        self.failures += 1
+        if error.reason not in self._logged and len(self._logged) < _REASONS_MAX:
+            self._logged.add(error.reason)
+            logger.warning("%s", error)
+
+    def succeeded(self) -> None:
+        if self.problem:
+            logger.info("the log engine is available again")
+            self.problem = ""
+            self._logged.clear()
 
 
 def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, FollowerView]:

@@ -9,7 +9,7 @@ from registry.errors import Corrupt
 from registry.raft.config import RaftConfig
 from registry.raft.core import RaftCore
 from registry.raft.membership import new_cluster_id, voter_ids
-from registry.raft.messages import Configuration, LogPosition, SnapshotMeta
+from registry.raft.messages import Configuration, HardState, LogPosition, SnapshotMeta
 from registry.raft.shell.disk import ServerIdentity, TrustedStart
 from registry.raft.shell.parts import ShellParts
 
@@ -51,6 +51,7 @@ class CoreStartup:
         if (meta := self._log.pending_install) is not None:
             logger.warning("finishing the installation of snapshot %s after a restart", meta.id)
             install(meta)
+        self._raise_term()
         is_silent = self._may_have_forgotten()
         if not is_silent:
             self._log.trust(TrustedStart(self._born_at, self._log.origin.vote_floor))
@@ -80,7 +81,9 @@ class CoreStartup:
 
     def bootstrap(self, configuration: Configuration) -> RaftCore:
         """Create the core of a server that starts a new cluster with `configuration`."""
-        self._cluster_id = self._cluster_id or new_cluster_id(configuration.servers)
+        self._cluster_id = self._cluster_id or new_cluster_id(
+            configuration.servers, configuration.segment.engine
+        )
         self._log.reidentify(ServerIdentity(self._parts.server_id, self._cluster_id))
         self._log.begin(configuration)
         return self._new_blank_core()
@@ -90,6 +93,20 @@ class CoreStartup:
         self._log.reidentify(ServerIdentity(self._parts.server_id, cluster_id))
         self._cluster_id = cluster_id
         return self._new_blank_core()
+
+    def successor(self, former: RaftCore) -> RaftCore:
+        """Create the core for the segment in which the stored log begins now."""
+        self._raise_term()
+        core = self._new_core(restarted=True, silent=former.is_silent)
+        core.succeed(former)
+        return core
+
+    def _raise_term(self) -> None:
+        """Give a server that has entered a segment a term of that segment."""
+        log = self._log
+        term = max(log.segment.first_term, log.term(log.first_index() - 1) or 0)
+        if log.segment.number and log.hard_state.term < term:
+            log.save(HardState(term), ())
 
     def _new_blank_core(self) -> RaftCore:
         # This sync blocks the event loop, but only once in a server's life. The new core treats the
@@ -102,6 +119,7 @@ class CoreStartup:
         config = RaftConfig(
             id=self._parts.server_id,
             cluster_id=self._cluster_id,
+            segment=self._log.segment,
             election_ticks=settings.election_ticks,
             sticky_ticks=settings.sticky_ticks,
             heartbeat_ticks=settings.heartbeat_ticks,
@@ -109,7 +127,12 @@ class CoreStartup:
             max_proposal_bytes=settings.proposal_bytes_max,
             max_apply_bytes=_APPLY_BYTES,
         )
-        return RaftCore(
+        kind = RaftCore
+        if config.segment.name:
+            from registry.raft.logged.core import LoggedConsensus  # late: most clusters use Raft
+
+            kind = LoggedConsensus
+        return kind(
             config,
             self._log,
             self._log.hard_state,

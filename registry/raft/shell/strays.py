@@ -1,0 +1,94 @@
+"""Messages between servers that are in different segments of the log, after a migration.
+
+A term belongs to one segment, and a core never sees a term of another one. So a server that missed
+a seal stays a correct member of its old segment, until it moves on in one step:
+
+    from an earlier segment    answer with `Sealed`, which commits the seal if the sender has it
+    from a later segment       keep it for the next core; if none comes, ask for a snapshot
+
+See `registry/raft/logged/DESIGN.md`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from registry.raft.core import RaftCore
+from registry.raft.messages import (
+    AnyMessage,
+    AppendReply,
+    AppendRequest,
+    Envelope,
+    HeartbeatReply,
+    HeartbeatRequest,
+    Sealed,
+    SnapshotChunk,
+)
+from registry.raft.shell.compaction import Compaction
+from registry.raft.shell.parts import ShellParts
+
+#: Enough for an election and the first appends. A lost message only costs time.
+_KEPT_MAX = 16
+
+
+class StrayMessages:
+    """Handles the messages of one server whose terms lie outside of its segment."""
+
+    def __init__(
+        self, parts: ShellParts, compaction: Compaction, clock: Callable[[], float]
+    ) -> None:
+        self._parts, self._compaction, self._clock = parts, compaction, clock
+        self._early: deque[AnyMessage] = deque(maxlen=_KEPT_MAX)
+        self._asks_from_s = 0.0
+
+    def handle(self, message: AnyMessage, core: RaftCore) -> None:
+        if not core.accepts(message):
+            return
+        if message.term < core.config.segment.first_term:
+            self._compaction.observe(message)
+            self.announce(core, message.sender)
+        elif isinstance(message, Sealed):
+            core.commit_seal(message.seal)
+        elif isinstance(message, SnapshotChunk):
+            self._compaction.receiving.accept(message)
+        else:
+            self._keep(message, core)
+
+    def announce(self, core: RaftCore, peer: str) -> None:
+        """Tell a peer that the segment before ours has ended."""
+        envelope = _envelope(core, peer, core.config.segment.first_term)
+        self._parts.transport.send([Sealed(**envelope, seal=core.config.segment.seal)])
+
+    def take_early(self) -> list[AnyMessage]:
+        """The messages that arrived before this server had changed its segment."""
+        early = list(self._early)
+        self._early.clear()
+        return early
+
+    def _keep(self, message: AnyMessage, core: RaftCore) -> None:
+        if not self._early:
+            # Usually this server reaches the seal a moment later, and needs no snapshot.
+            settings = self._parts.settings
+            patience_s = settings.sticky_ticks * settings.tick_ms / 1000 if core.last_index else 0
+            self._asks_from_s = self._clock() + patience_s
+        self._early.append(message)
+        if self._clock() >= self._asks_from_s and message.term >= core.term:
+            self._answer_as_blank(message, _envelope(core, message.sender, message.term))
+
+    def _answer_as_blank(self, message: AnyMessage, envelope: Envelope) -> None:
+        """The leader's log begins at its seal, so it sends a snapshot to a server without entries.
+
+        The answer may count for a lease: this server has not voted in the leader's segment, and its
+        next core waits like a restarted one (R-37).
+        """
+        send = self._parts.transport.send
+        if isinstance(message, HeartbeatRequest):
+            send([HeartbeatReply(**envelope)])
+        elif isinstance(message, AppendRequest):
+            rejected, number = message.prev_index, message.round
+            send([AppendReply(**envelope, success=False, rejected_prev=rejected, round=number)])
+
+
+def _envelope(core: RaftCore, peer: str, term: int) -> Envelope:
+    return Envelope(sender=core.id, receiver=peer, term=term, cluster_id=core.config.cluster_id)

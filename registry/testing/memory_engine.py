@@ -1,0 +1,72 @@
+"""A log engine in memory: the shortest one that keeps the contract, for servers in one process."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from registry.hooks import AppendRefused, LogTrimmed
+
+_READ_BYTES = 1 << 20
+
+
+class LogInMemory:
+    """Implements `registry.hooks.ExternalLog`. All servers share the object."""
+
+    def __init__(self) -> None:
+        self.entries: list[bytes] = []
+        self.trimmed = 0  # the position before the first of `entries`
+        self.holder, self.epoch, self.expires_s = "", 0, 0.0
+        self._appended = asyncio.Event()
+
+    @property
+    def end(self) -> int:
+        return self.trimmed + len(self.entries)
+
+    async def claim(self, holder: str, ttl_s: float) -> int:
+        now_s = asyncio.get_running_loop().time()
+        if holder != self.holder:
+            if not ttl_s or now_s < self.expires_s:
+                return 0
+            self.holder, self.epoch = holder, self.epoch + 1
+        self.expires_s = now_s + ttl_s
+        return self.epoch if ttl_s else 0
+
+    async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
+        if not epoch or (epoch, first) != (self.epoch, self.end + 1):
+            raise AppendRefused
+        self.entries += entries
+        self._appended.set()
+        self._appended.clear()
+
+    async def read(self, first: int) -> list[bytes]:
+        if first <= self.trimmed:
+            raise LogTrimmed
+        start = stop = first - self.trimmed - 1
+        size = 0
+        while stop < len(self.entries) and size < _READ_BYTES:
+            size += len(self.entries[stop])
+            stop += 1
+        return self.entries[start:stop]
+
+    async def wait(self, after: int) -> None:
+        while self.end <= after:
+            await self._appended.wait()
+
+    async def trim(self, to: int) -> None:
+        if to > self.trimmed:
+            del self.entries[: to - self.trimmed]
+            self.trimmed = to
+
+    async def close(self) -> None:
+        """There is no connection."""
+
+
+class MemoryEngine:
+    """The logs of one engine, by name."""
+
+    def __init__(self) -> None:
+        self.logs: dict[str, LogInMemory] = {}
+
+    def open(self, name: str) -> LogInMemory:
+        return self.logs.setdefault(name, LogInMemory())
