@@ -209,7 +209,7 @@ class LogEngine(msgspec.Struct, frozen=True, kw_only=True):
     read certificates, but it does not connect. `registry.testing.log_engine` tests the contract.
     """
 
-    name: str
+    name: Annotated[str, msgspec.Meta(pattern="^(?!raft$)[a-z][a-z0-9_-]*$")]  # not "raft"
     open: Callable[[Any, str], ExternalLog]
 
 
@@ -753,6 +753,17 @@ def registry_storage_engines() -> Iterable[StorageEngine]:
 
     Called once at start, before any store is opened. If it raises, this plugin's engines are not
     available, and an agent that is configured to use one does not start.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_log_engines() -> Iterable[LogEngine]:
+    """Return engines that can keep the replicated log in place of Raft.
+
+    Called once at start, on servers. `open` runs in a worker thread of the plugin, and the methods
+    of the log on the agent's event loop. If the hook raises, this plugin's engines are not
+    available, and a server that needs one does not start. Since 0.2.
     """
     raise NotImplementedError
 

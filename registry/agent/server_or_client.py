@@ -11,6 +11,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,10 +25,11 @@ from registry.agent.rate_limit import LimitedBackend, RateLimit
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
+from registry.hooks import ExternalLog
 from registry.plugins import Plugins
 from registry.private_files import remove_tree
 from registry.raft.membership import new_cluster_id
-from registry.raft.messages import Configuration
+from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
 from registry.raft.shell.driver import RaftDriver
@@ -346,8 +348,11 @@ def _make_server(
         # If only the store was deleted, snapshots remain, perhaps from another cluster.
         remove_tree(data_dir / "raft" / "snapshots")
     if (config.bootstrap or config.dev_mode) and not holds_raft_state(store):
-        first = Configuration((RaftServer(node_id, address),))
-        bootstrap(store, first, ServerIdentity(node_id, new_cluster_id(first.servers)))
+        first = Configuration(
+            (RaftServer(node_id, address),), segment=Segment(engine=config.first_engine)
+        )
+        cluster_id = new_cluster_id(first.servers, config.first_engine)
+        bootstrap(store, first, ServerIdentity(node_id, cluster_id))
     skipped = read_skipped(data_dir / "raft") if data_dir else ()
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
@@ -362,7 +367,9 @@ def _make_server(
         snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
+        open_log=partial(_open_log, plugins),
     )
+    plugins.log_engines()  # asks the plugins now, not while the server runs
     node = node_registration(config, node_id)
     facts = LocalServerFacts(
         node_id=node_id,
@@ -380,6 +387,7 @@ def _make_server(
         autopilot=configured_autopilot(config),
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
+        first_engine=config.first_engine,
         serves_ui=config.ui and not config.dev_mode,  # a development agent starts empty
     )
     server = Server(
@@ -398,6 +406,12 @@ def _make_server(
         server.logins = Logins(server, plugins.login_types())
         _add_acl_duties(server, server.gate, config, data_dir)
     return server
+
+
+async def _open_log(plugins: Plugins, engine: str, name: str) -> ExternalLog:
+    from registry.plugins.log_engines import log_opener  # late: most clusters use Raft
+
+    return await log_opener(plugins, engine)(name)
 
 
 def _add_acl_duties(server: Server, gate: Gate, config: AgentConfig, data_dir: Path | None) -> None:
@@ -460,7 +474,9 @@ def raft_settings(config: AgentConfig) -> RaftSettings:
     settings = RaftSettings.scaled(config.performance.raft_multiplier)
     return RaftSettings(
         election_timeout_ms=(
-            DEV_ELECTION_TIMEOUT_MS if config.dev_mode else settings.election_timeout_ms
+            DEV_ELECTION_TIMEOUT_MS
+            if config.dev_mode and not config.first_engine
+            else settings.election_timeout_ms
         ),
         compaction_threshold_entries=config.raft_snapshot_threshold,
         compaction_interval_ms=config.raft_snapshot_interval_ns // MILLISECOND,

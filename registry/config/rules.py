@@ -164,6 +164,8 @@ def _bootstrap(config: AgentConfig) -> _Errors:
         yield key, "'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive"
     if config.bootstrap and not config.server:
         yield "bootstrap", "'bootstrap = true' requires 'server = true'"
+    if config.first_engine and not config.server:
+        yield "log_engine", "'log_engine' requires 'server = true': a client agent has no log"
 
 
 def _advertised(config: AgentConfig) -> _Errors:

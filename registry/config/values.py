@@ -412,9 +412,15 @@ class AgentConfig(Struct, frozen=True):
     encrypt_verify_rpc: Annotated[bool, RELOADS] = True
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
     storage_cache_mb: int = 64
+    log_engine: str = "raft"  # of a new cluster; an existing cluster follows its own log
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()
     secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()
+
+    @property
+    def first_engine(self) -> str:
+        """`log_engine` as the log names it: "" is Raft."""
+        return "" if self.log_engine == "raft" else self.log_engine
 
     @property
     def engine_name(self) -> str:

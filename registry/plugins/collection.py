@@ -296,6 +296,9 @@ class Plugins:
     def storage_engines(self) -> list[hooks.StorageEngine]:
         return self._collect(hooks.StorageEngine)
 
+    def log_engines(self) -> list[hooks.LogEngine]:
+        return self._collect(hooks.LogEngine)
+
     def check_type(self, key: str) -> hooks.CheckType | None:
         """The check type for the field `key` of a check definition."""
         return next((kind for kind in self.check_types() if kind.key == key), None)

@@ -38,6 +38,7 @@ from registry.hooks import (
     Identity,
     KeyService,
     KvValidator,
+    LogEngine,
     LoginType,
     MetricsSink,
     PanelRequest,
@@ -104,6 +105,15 @@ def guard_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> Stor
             raise record.failed(hook, error) from error
 
     return replace(engine, open=open_store)
+
+
+def guard_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:
+    """Makes `open` async; the caller limits its time. The log is trusted like a storage engine."""
+    wrong_settings = (ValueError, OSError)
+    return replace(
+        engine,
+        open=partial(record.call, hook, engine.open, limit_s=None, allowed_errors=wrong_settings),
+    )
 
 
 def guard_source(source: DefinitionSource, record: PluginRecord, hook: str) -> DefinitionSource:
@@ -444,6 +454,7 @@ class HookRule(NamedTuple):
 
 RULES: dict[type, HookRule] = {
     StorageEngine: HookRule("registry_storage_engines", guard_engine),
+    LogEngine: HookRule("registry_log_engines", guard_log_engine),
     CheckType: HookRule("registry_check_types", guard_check_type, "{item.key}"),
     DefinitionSource: HookRule("registry_definition_sources", guard_source, "{item.suffix}"),
     ServiceTransform: HookRule("registry_service_transforms", guard_transform),

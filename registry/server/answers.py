@@ -100,6 +100,7 @@ async def peers(server: Server, call: calls.PeersCall) -> PeersAnswer:
         term=driver.term,
         position=driver.commit_position if leads else driver.durable_position,
         leads=leads,
+        engine=server.bootstrap.engine,
     )
 
 

@@ -32,7 +32,7 @@ from typing import Any
 import msgspec
 
 from registry.errors import RegistryError, Rejected, Unavailable
-from registry.raft.messages import Configuration, LogPosition, Peer, VotingRole
+from registry.raft.messages import Configuration, LogPosition, Peer, Segment, VotingRole
 from registry.raft.shell.driver import RaftDriver
 from registry.server.members import ServerMember
 from registry.tasks import is_set_within
@@ -75,6 +75,8 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     #: The log index of the configuration in `peers`, and whether it is known to be committed.
     peers_index: int = 0
     peers_settled: bool = False
+    #: The log engine that this server would create a cluster on; "": Raft.
+    engine: str = ""
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -137,6 +139,7 @@ def decide(
     expect: int,
     servers: Sequence[ServerMember],
     answers: Mapping[str, PeersAnswer],
+    engine: str = "",
 ) -> BootstrapDecision:
     """What a blank server does next, given the `servers` it knows and their answers by id."""
     clusters = sorted({answer.cluster_id for answer in answers.values() if answer.peers})
@@ -153,7 +156,11 @@ def decide(
     for server in alive:
         if server.id != own_id and (reason := _flags_error(server, expect)):
             return Conflict(reason)
-    return _decide_alone(own_id, expect, alive, answers)
+        # A server without `expect` counts too: the first configuration would list it.
+        if (answer := answers.get(server.id)) and answer.engine != engine:
+            theirs, ours = answer.engine or "raft", engine or "raft"
+            return Conflict(f"{server.name} has the log_engine {theirs}, and this server {ours}")
+    return _decide_alone(own_id, expect, alive, answers, engine)
 
 
 def _flags_error(server: ServerMember, expect: int) -> str | None:
@@ -165,7 +172,11 @@ def _flags_error(server: ServerMember, expect: int) -> str | None:
 
 
 def _decide_alone(
-    own_id: str, expect: int, alive: Sequence[ServerMember], answers: Mapping[str, PeersAnswer]
+    own_id: str,
+    expect: int,
+    alive: Sequence[ServerMember],
+    answers: Mapping[str, PeersAnswer],
+    engine: str,
 ) -> Wait | Conflict | Create:
     """Decide whether to create a cluster if none exists yet."""
     ids = [server.id for server in alive]
@@ -187,7 +198,7 @@ def _decide_alone(
             return Wait(f"{server.name} has already voted in an election")
         if answer.candidates != ours:
             return Wait(f"{server.name} has a different list of servers than this server")
-    return Create(Configuration(ours))
+    return Create(Configuration(ours, segment=Segment(engine=engine)))
 
 
 def is_former(own_id: str, run_id: str, answers: Collection[PeersAnswer]) -> bool:
@@ -259,6 +270,7 @@ class Bootstrap(Inquiry):
     """Brings a blank server into a cluster. Does nothing on a server that already has data."""
 
     expect: int
+    engine: str = ""  # of a new cluster
     #: Makes a cluster remove the earlier server with this id, whose disk was lost. It is called
     #: only if ids are configured.
     replace_former: Callable[[Collection[PeersAnswer]], Awaitable[None]]
@@ -281,7 +293,9 @@ class Bootstrap(Inquiry):
         answers = {s.id: answer for s, answer in found if answer and answer.server_id == s.id}
         # The questions take time, so read the member list again: only the present state counts.
         # Nothing else runs between here and the first log entry.
-        decision = decide(self.consensus.server_id, self.expect, self.servers(), answers)
+        decision = decide(
+            self.consensus.server_id, self.expect, self.servers(), answers, self.engine
+        )
         if isinstance(decision, Wait | Conflict):
             self._log_reason(decision)
             return False

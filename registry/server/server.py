@@ -105,6 +105,8 @@ class ServerSettings(msgspec.Struct, frozen=True):
     bootstrap_expect: int = 0
     #: Whether this server creates a new cluster alone.
     bootstrap: bool = False
+    #: The log engine of a cluster that this server creates with others; "": Raft.
+    first_engine: str = ""
     #: Whether to summarize the services at the start, so that the first page need not wait for it.
     serves_ui: bool = False
 
@@ -149,6 +151,7 @@ class Server:
         self.duties = LeaderDuties(self)
         self.bootstrap = Bootstrap(
             expect=settings.bootstrap_expect,
+            engine=settings.first_engine,
             consensus=driver,
             servers=self.server_members,
             ask=lambda address: self.ask_at(address, PeersCall()),

@@ -108,6 +108,13 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     mistakes = host_errors(loaded.config)
     with mistakes.collect():
         plugins.storage_engine(loaded.config.engine_name)
+    if engine := loaded.config.first_engine:
+        from registry.plugins.log_engines import log_opener  # late: most clusters use Raft
+
+        try:
+            log_opener(plugins, engine)
+        except ConfigError as missing:
+            mistakes.add(ConfigError(str(missing), field="log_engine"))
     for problem in _definition_errors(loaded, plugins):
         mistakes.add(problem)
     mistakes.raise_any()

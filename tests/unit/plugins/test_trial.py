@@ -49,6 +49,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
         {"method": "GET", "pattern": "/v1/x", "handler": _nothing},
     ),
     "registry_http_middleware": ("HttpMiddleware", {"name": "x"}),
+    "registry_log_engines": ("LogEngine", {"name": "x", "open": _nothing}),
     "registry_key_services": ("KeyService", {"name": "x", "wrap": _nothing, "unwrap": _nothing}),
     "registry_login_types": (
         "LoginType",

@@ -1,0 +1,35 @@
+"""Finds the log engines of the plugins by name, and opens their logs."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from registry.errors import ConfigError
+from registry.hooks import ExternalLog
+from registry.plugins.collection import Plugins
+from registry.plugins.settings import SETTINGS_KEY
+
+_HOOK = "registry_log_engines"
+
+
+def log_opener(plugins: Plugins, engine: str) -> Callable[[str], Awaitable[ExternalLog]]:
+    """The function that opens a log of this engine, with the plugin's present settings.
+
+    Raises `ConfigError` with the remedy if no plugin provides the engine.
+    """
+    known = ["raft", *(each.name for each in plugins.log_engines())]
+    for record in plugins.records(_HOOK):
+        for each in plugins.contributions_of(_HOOK, record):
+            if each.name == engine:
+                return partial(each.open, plugins.settings_of(record.name))
+    # Only a plugin that works names its engines. By convention, it has the name of its engine.
+    report = next((each for each in plugins.report() if each["Name"] == engine), None)
+    if report and report["Errors"]:
+        raise ConfigError(f"the plugin {engine!r} failed: {report['Errors'][0]}")
+    if report and not report["Configured"]:
+        raise ConfigError(f"the plugin {engine!r} lacks settings: {SETTINGS_KEY}.{engine}")
+    raise ConfigError(
+        f"there is no log engine {engine!r}; known are {', '.join(sorted(known))}; "
+        "another engine needs its plugin installed, enabled and configured"
+    )
