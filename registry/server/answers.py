@@ -23,6 +23,7 @@ from registry.state.access.prepared import without_token
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 from registry.state.prepared import Execution, RunQuery, resolve
+from registry.tasks import import_in_thread
 from registry.values.acl import AclReplicationStatus, Token
 from registry.values.gossip_keys import PoolKeys
 from registry.values.prepared_query import PreparedQuery
@@ -49,6 +50,7 @@ async def facts(server: Server, call: calls.FactsCall) -> calls.ServerFacts:
             }
             for each in configuration.servers
         ],
+        log=server.log_status(),
     )
 
 
@@ -70,6 +72,14 @@ async def remove_server(server: Server, call: calls.RemoveCall) -> None:
 
 async def transfer_leader(server: Server, call: calls.TransferCall) -> None:
     await server.driver.transfer(call.server_id or None)
+
+
+async def migration_step(
+    server: Server, call: calls.MigrateCall | calls.SealCall | calls.MovedCall
+) -> calls.MigrationReport | None:
+    module = await import_in_thread("registry.server.migration")  # few clusters need it
+    migrations = server.migrations = server.migrations or module.Migrations(server)
+    return await migrations.answer(call)
 
 
 async def autopilot_health(server: Server, call: calls.AutopilotCall) -> AutopilotReport:
@@ -180,6 +190,9 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.FactsCall: facts,
     calls.RemoveCall: remove_server,
     calls.TransferCall: transfer_leader,
+    calls.MigrateCall: migration_step,
+    calls.SealCall: migration_step,
+    calls.MovedCall: migration_step,
     calls.AutopilotCall: autopilot_health,
     calls.AclBootstrapCall: bootstrap_acl,
     calls.AclReplicationCall: acl_replication,

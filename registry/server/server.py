@@ -23,6 +23,7 @@ from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
+from registry.raft.shell.reports import LogStatus
 from registry.server.access.bound import BoundBackend
 from registry.server.access.calls import answer_checked
 from registry.server.access.mixed import OtherGates
@@ -78,6 +79,7 @@ if TYPE_CHECKING:
     from registry.server.access.gate import Gate
     from registry.server.acl.secondary import SecondaryAcl
     from registry.server.login.logins import Logins
+    from registry.server.migration import Migrations
 
 logger = logging.getLogger("registry.server")
 
@@ -134,6 +136,7 @@ class Server:
         #: None while access control is off.
         self.gate = gate
         self.logins: Logins | None = None
+        self.migrations: Migrations | None = None
         #: Set if access control is on, and another datacenter is the primary.
         self.secondary: SecondaryAcl | None = None
         self.other_gates = OtherGates(settings.facts.node_name, machine.reader)
@@ -450,6 +453,15 @@ class Server:
                 "listed there, use: operator raft remove-peer -id=%s",
                 self.driver.server_id,
             )
+
+    def log_status(self) -> LogStatus:
+        segment, health = self.driver.configuration.segment, self.driver.engine_health
+        problem = health.problem
+        if self.driver.outage and not problem:
+            problem = "the new cluster has no log there yet; another server may know the reason"
+        epoch = max(0, self.driver.term - segment.first_term) if segment.name else 0
+        engine = segment.engine or "raft"
+        return LogStatus(engine, not problem, segment.name, epoch, problem, health.failures)
 
     def statistics(self) -> dict[str, dict[str, str]]:
         """The statistics for `/v1/agent/self` and `registry info`. All values are texts."""

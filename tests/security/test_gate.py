@@ -154,6 +154,7 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 calls.DumpCall(hop),
                 calls.RemoveCall(hop, own_id, comes_back=True),
                 calls.TransferCall(hop),
+                calls.MigrateCall(hop, "raft"),
                 calls.AutopilotCall(hop),
                 calls.KeysCall(KeyOperation.LIST),
                 calls.FireCall("deploy", b""),

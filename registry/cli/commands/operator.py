@@ -1,4 +1,4 @@
-"""`operator`: shows and changes the Raft configuration and the settings of autopilot."""
+"""`operator`: shows and changes the Raft configuration, the log engine and autopilot."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from registry.goflags import Flag, boolean, unsigned
 NO_CLIENT = "Error initializing client"
 
 AUTOPILOT_PATH = "/v1/operator/autopilot/configuration"
+LOG_PATH = "/v1/operator/log"
 
 
 @command("operator raft list-peers [options]", no_client=NO_CLIENT)
@@ -60,6 +61,41 @@ def transfer_leader(call: Invocation) -> None:
     with fails_as("Error transferring leadership"):
         call.client.request("POST", "/v1/operator/raft/transfer-leader", {"id": call["id"] or None})
     print("Success")
+
+
+@command(
+    "operator migrate [options]",
+    Flag("to", "raft, or a log engine such as postgres or etcd.", default="", metavar="name"),
+    no_client=NO_CLIENT,
+)
+def migrate(call: Invocation) -> int:
+    """Moves the replicated log of the running cluster to another engine. All servers must run, with
+    the plugin of that engine and settings for the same database. The engine then receives all
+    writes, tokens included.
+
+    It is safe to repeat the command. The exit status is 2 if the cluster has moved, but a server
+    has not followed yet.
+    """
+    if not (to := call["to"]):
+        raise CommandError("Error migrating: -to is required, for example -to=postgres or -to=raft")
+    with fails_as("Error migrating"):
+        # Asked first: after a change of leader, the answer may be that of a repeated request.
+        former = call.client.get(LOG_PATH).json()
+        if former["Engine"] != to:
+            print(
+                f"Checking all servers, then moving from {former['Engine']} to {to}...", flush=True
+            )
+        done = call.client.put("/v1/operator/migrate", {"to": to}).json()
+    name = f', under the name "{done["Name"]}"' if done["Name"] else ""
+    print(f"The log is {'already' if former['Engine'] == to else 'now'} on {to}{name}.")
+    if behind := ", ".join(done["ServersBehind"]):
+        print(f"These servers have not confirmed it: {behind}. Repeat this command to ask again.")
+    else:
+        print("All servers use it.")
+    if former["Name"] not in ("", done["Name"]):
+        when = "Once they have, you may" if behind else "You may now"
+        print(f'{when} delete the old log "{former["Name"]}" from {former["Engine"]}.')
+    return 2 if behind else 0
 
 
 def _duration_text(value: str) -> str:

@@ -1,15 +1,18 @@
-"""`/v1/operator`: the Raft configuration, transfer of leadership, and catalog usage."""
+"""`/v1/operator`: the Raft configuration, leadership, the log engine, and catalog usage."""
 
 from __future__ import annotations
 
 from typing import Any, TypedDict
 
+from registry.errors import NotFound
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
 from registry.http.operations import BOOLEAN, Answer, Parameter, Refusal
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
+from registry.http.shapes.views import View, derived_from
 from registry.http.targets import denial_first
-from registry.server.rpc.calls import FactsCall, RemoveCall, TransferCall
+from registry.raft.shell.reports import LogStatus
+from registry.server.rpc.calls import FactsCall, MigrateCall, RemoveCall, TransferCall
 from registry.state.catalog.queries import CountUsage, Usage
 
 routes = Routes()
@@ -17,6 +20,11 @@ routes = Routes()
 _ID = Parameter("id", "The id of the server.")
 _ADDRESS = Parameter("address", "Its address, `IP:port`; use either this or `id`.")
 _NEW_LEADER = Parameter("id", "The id of the new leader, by default the most up-to-date server.")
+_TO = Parameter(
+    "to",
+    "`raft`, or the name of a log engine such as `postgres` or `etcd`.",
+    missing=Refusal(400, "Bad request: Must specify ?to with raft or the name of a log engine"),
+)
 _GLOBAL = Parameter("global", "Accepted, but only this datacenter is counted.", BOOLEAN)
 _NO_PEER = {
     given: Refusal(500, f'{given.name} "…" was not found in the Raft configuration')
@@ -49,6 +57,20 @@ class RaftConfigurationObject(TypedDict):
 
 class TransferObject(TypedDict):
     Success: bool
+
+
+@derived_from(LogStatus)
+class LogStatusObject(View, frozen=True):
+    pass
+
+
+class MigrationObject(TypedDict):
+    Engine: str
+    Name: str
+    Changed: bool
+    FormerEngine: str
+    FormerName: str
+    ServersBehind: list[str]
 
 
 class ServiceUsageObject(TypedDict):
@@ -103,6 +125,39 @@ async def transfer_leader(request: ApiRequest) -> TransferObject:
     """Transfer leadership to another server."""
     await request.agent.backend.ask(TransferCall(server_id=_NEW_LEADER.of(request)))
     return {"Success": True}  # the old leader has stepped down by now
+
+
+@routes.get("/v1/operator/log", *READ)
+async def log_status(request: ApiRequest) -> LogStatusObject:
+    """Return the log engine and its state as one server sees it, also without a leader."""
+    facts = await request.agent.backend.ask(FactsCall())
+    (await request.agent.rights()).validate("operator", "", "read")
+    return LogStatusObject.of(facts.log)
+
+
+@routes.put(
+    "/v1/operator/migrate",
+    DATACENTER,
+    _TO,
+    Refusal(500, "cannot migrate to …: …"),
+    Refusal(500, "a migration to … is in progress"),
+)
+async def migrate(request: ApiRequest) -> MigrationObject:
+    """Move the replicated log to another engine. A repeated request changes nothing."""
+    to = _TO.of(request)
+    try:
+        report = await request.agent.backend.ask(MigrateCall(to=to))
+    except NotFound as problem:
+        reason = "a server's version has no log engines, so upgrade all servers first"
+        raise HttpError(500, f"cannot migrate to {to}: {reason}") from problem
+    return {
+        "Engine": report.segment.engine or "raft",
+        "Name": report.segment.name,
+        "Changed": report.segment != report.former,
+        "FormerEngine": report.former.engine or "raft",
+        "FormerName": report.former.name,
+        "ServersBehind": report.behind,
+    }
 
 
 @routes.get("/v1/operator/usage", *READ, _GLOBAL)

@@ -35,6 +35,21 @@ class FollowerView(msgspec.Struct, frozen=True):
     is_voter: bool
 
 
+class LogStatus(msgspec.Struct, frozen=True):
+    """Where the log is kept, and whether one server can use it there."""
+
+    engine: str = "raft"
+    available: bool = True
+    name: str = ""  # of the log in the engine
+    epoch: int = 0  # of the latest claim that the server knows
+    problem: str = ""
+    failures: int = 0  # failed calls since the server's start
+
+    def public(self) -> LogStatus:
+        """The part that each client learns from errors. A problem may name hosts and users."""
+        return LogStatus(self.engine, self.available)
+
+
 class EngineHealth:
     """Whether this server's calls to the log engine succeed. Logs each change once."""
 

@@ -25,6 +25,9 @@ import msgspec
 from registry.acl.rights import Rights
 from registry.background import in_background
 from registry.errors import RegistryError, RemoteProtocolError
+from registry.raft.membership import Seal
+from registry.raft.messages import Segment
+from registry.raft.shell.reports import LogStatus
 from registry.server.autopilot import AutopilotReport
 from registry.server.bootstrap import PeersAnswer
 from registry.state.access import any_token, has_right, needs, servers_only, validate_declared
@@ -202,6 +205,7 @@ class ServerFacts(msgspec.Struct, frozen=True, array_like=True):
     peer_addresses: list[str]
     configuration_index: int
     configuration: list[dict[str, Any]]
+    log: LogStatus = LogStatus()
 
 
 class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
@@ -217,7 +221,7 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
         is_operator = rights.observes or has_right(rights, "operator", "", "read")
         if is_operator or has_right(rights, "acl", "", "write"):
             return value
-        return msgspec.structs.replace(value, configuration=[])
+        return msgspec.structs.replace(value, configuration=[], log=value.log.public())
 
 
 class RemoveCall(LeaderCall[None], frozen=True, array_like=True):
@@ -277,6 +281,44 @@ class TransferCall(LeaderCall[None], frozen=True, array_like=True):
     fields_min = 2
 
     server_id: str = ""
+
+
+class MigrationReport(msgspec.Struct, frozen=True, array_like=True):
+    former: Segment
+    segment: Segment
+    behind: list[str]  # names of the servers that have not confirmed their move
+
+
+class MigrateCall(LeaderCall[MigrationReport], frozen=True, array_like=True):
+    """Moves the log to an engine or to "raft", unless it is there. Raises `Rejected`."""
+
+    method = "migrate"
+    authorize = needs("operator", "write")
+    takes_s = 45.0  # the time limits of its steps
+    fields_min = 2
+
+    to: str = ""
+
+
+class SealCall(Call[None], frozen=True, array_like=True):
+    """Makes a server read the log that its leader has prepared. Raises `EngineUnavailable`."""
+
+    method = "raft.seal"
+    authorize = any_token
+    ignores_token = True
+
+    seal: Seal
+    only_confirm: bool = False  # the follower's question whether the seal is the leader's
+
+
+class MovedCall(Call[None], frozen=True, array_like=True):
+    """Returns once a server knows a leader in this segment of the log. Raises `TimedOut`."""
+
+    method = "raft.moved"
+    authorize = any_token
+    ignores_token = True
+
+    segment: Segment
 
 
 class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):

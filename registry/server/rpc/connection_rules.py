@@ -19,6 +19,8 @@ def validate_caller(caller: Caller, call: calls.Call[Any], rules: SecurityRules)
     match call:
         case calls.PeersCall() | calls.LeavingCall() | calls.RemoveCall(comes_back=True):
             caller.validate_server()
+        case calls.SealCall() | calls.MovedCall():
+            caller.validate_server()
         case calls.LeaderCall(hop=hop) if hop:
             caller.validate_server()
         case calls.KeysCall() if rules.has_gossip_key and not caller.has_gossip_key:

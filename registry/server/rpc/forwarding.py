@@ -121,6 +121,10 @@ class Forwarding:
             if server_id != leader and when is not None and when > grace_ends:
                 waiting.reschedule(grace_ends)
 
+    async def wait_for_change(self) -> None:
+        """Return at the next `leader_changed`."""
+        await self._changed.wait()
+
     async def to_leader(
         self,
         call: LeaderCall[T],

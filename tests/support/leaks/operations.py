@@ -213,7 +213,7 @@ _PLUGINS = [
 
 _KEYRING = "/v1/operator/keyring"
 _OPERATOR = [
-    *_gets("operator::read", "agent/host operator/raft/configuration"),
+    *_gets("operator::read", "agent/host operator/raft/configuration operator/log"),
     *_gets("operator::read", "operator/autopilot/configuration operator/autopilot/health"),
     *_gets("operator::read", "operator/autopilot/state internal/ui/cluster"),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
@@ -225,6 +225,7 @@ _OPERATOR = [
     # These requests pass the gate and then fail, so that the cluster stays as it is.
     AccessRow("DELETE /v1/operator/raft/peer?id=<node_id>", OPERATOR_W, allowed=500),
     AccessRow("POST /v1/operator/raft/transfer-leader?id=<node_id>", OPERATOR_W, allowed=500),
+    AccessRow("PUT /v1/operator/migrate?to=raft", OPERATOR_W),
     AccessRow("PUT /v1/agent/force-leave/<node>", OPERATOR_W, allowed=500),
     AccessRow("PUT /v1/snapshot", ACL_W, "not a snapshot", allowed=500),
     AccessRow("PUT /v1/agent/leave", AGENT_W),

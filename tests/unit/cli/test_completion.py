@@ -24,7 +24,10 @@ from registry.testing.command_line import RunCommand
         ),
         pytest.param("registry operator raft transfer-leader -i", "", ["-id"], id="inner-flag"),
         pytest.param(
-            "registry operator ", "", ["autopilot", "raft", "usage"], id="group-of-groups"
+            "registry operator ",
+            "",
+            ["autopilot", "migrate", "raft", "usage"],
+            id="group-of-groups",
         ),
         pytest.param("registry kv get -ke", "", ["-keys"], id="flag"),
         pytest.param("registry kv get -keys -sep", "", ["-separator"], id="second-flag"),

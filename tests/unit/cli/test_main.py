@@ -151,6 +151,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         " min-quorum redundancy-zone-tag server-stabilization-time upgrade-version-tag",
         SERVER_FLAGS,
     ),
+    "operator migrate": ("to", SERVER_FLAGS),
     "operator raft list-peers": ("", SERVER_FLAGS),
     "operator raft remove-peer": ("address id", SERVER_FLAGS),
     "operator raft transfer-leader": ("id", SERVER_FLAGS),

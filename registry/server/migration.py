@@ -1,0 +1,165 @@
+"""Moves a running cluster to another log engine, or back to Raft.
+
+The leader checks the servers, creates the new log, lets each server read it, and appends the seal.
+A refusal before the seal changes nothing in the cluster. `registry/raft/logged/DESIGN.md` explains
+the seal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING
+
+from registry.errors import (
+    NotFound,
+    PermissionDenied,
+    RegistryError,
+    Rejected,
+    TimedOut,
+    Unavailable,
+)
+from registry.raft.membership import ChangePending, Seal
+from registry.raft.messages import Segment
+from registry.server.rpc.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
+from registry.server.rpc.confirmation import is_responding
+
+if TYPE_CHECKING:
+    from registry.server.server import Server
+
+logger = logging.getLogger("registry.server")
+
+#: A server applies this many entries in a fraction of a second, so it reaches the seal in time.
+TRAILING_ENTRIES_MAX = 2000
+
+#: How long a server waits for a leader in the new segment.
+MOVE_LIMIT_S = 5.0
+
+#: Longer than a call to an engine, so that the other server can report its own reason.
+_ANSWER_LIMIT_S = 8.0
+
+
+class Migrations:
+    """One server's part in migrations, as the leader or as a follower."""
+
+    def __init__(self, server: Server) -> None:
+        self._server, self._driver = server, server.driver
+        self._target = ""  # of the migration that this server leads now
+        self._seal: Seal | None = None
+
+    async def answer(self, call: MigrateCall | SealCall | MovedCall) -> MigrationReport | None:
+        if isinstance(call, MigrateCall):
+            return await self._migrate(call.to)
+        if isinstance(call, SealCall):
+            await self._validate_seal(call)
+        else:
+            await self._wait_for_leader(call.segment)
+        return None
+
+    # -- the leader --------------------------------------------------------------------------
+
+    async def _migrate(self, to: str) -> MigrationReport:
+        """Raises `ChangePending` for obstacles that may pass: `Forwarding` then tries again."""
+        await self._driver.read_barrier(consistent=True)
+        if self._target:
+            kind = ChangePending if to == self._target else Rejected
+            raise kind(f"a migration to {self._target} is in progress")
+        engine = "" if to == "raft" else to
+        former = self._driver.configuration.segment
+        if engine != former.engine:
+            self._target = to or "raft"
+            try:
+                await self._append_seal(engine)
+            finally:
+                self._target, self._seal = "", None
+        segment = self._driver.configuration.segment
+        await self._wait_for_leader(segment)
+        behind = await self._errors_of_others(MovedCall(segment)) if segment.number else {}
+        return MigrationReport(former, segment, sorted(behind))
+
+    async def _append_seal(self, engine: str) -> None:
+        refused = f"cannot migrate to {self._target}"
+        if reasons := self._unready_servers():
+            raise ChangePending(f"{refused}: {_listed(reasons)}")
+        if not self._driver.is_configuration_committed:
+            raise ChangePending(f"{refused}: a change of the servers is not committed yet")
+        try:
+            seal = self._seal = await self._driver.prepare_seal(engine)
+        except Unavailable as problem:
+            reasons = {self._name(self._driver.server_id): _reason(problem)}
+            raise Rejected(f"{refused}: {_listed(reasons)}") from problem
+        if reasons := await self._errors_of_others(SealCall(seal)):
+            raise Rejected(f"{refused}: {_listed(reasons)}")
+        logger.info(
+            "migrating: to=%s log=%s former_log=%s",
+            self._target,
+            seal.name or "none",
+            self._driver.configuration.segment.name or "none",
+        )
+        await self._driver.change_configuration(seal)  # refused if the servers have changed
+
+    def _unready_servers(self) -> dict[str, str]:
+        reasons = {}
+        for server_id, follower in self._driver.followers().items():
+            if not is_responding(follower):
+                reasons[self._name(server_id)] = "it does not respond, so start or remove it"
+            elif (trailing := self._driver.commit_index - follower.match) > TRAILING_ENTRIES_MAX:
+                reasons[self._name(server_id)] = f"it is {trailing} entries behind"
+        return reasons
+
+    async def _errors_of_others(self, call: Call[None]) -> dict[str, str]:
+        """Ask all other servers. Returns the reasons of the failures, by the server's name."""
+        driver = self._driver
+        others = [each.id for each in driver.configuration.servers if each.id != driver.server_id]
+        found = await asyncio.gather(*(self._call_error(each, call) for each in others))
+        return {self._name(each): error for each, error in zip(others, found, strict=True) if error}
+
+    async def _call_error(self, server_id: str, call: Call[None]) -> str | None:
+        try:
+            async with asyncio.timeout(_ANSWER_LIMIT_S):
+                await self._server.ask_at(self._server.address_of(server_id), call)
+        except TimeoutError:
+            return f"no answer within {_ANSWER_LIMIT_S:g} s"
+        except NotFound:
+            return "its version has no log engines, so upgrade it first"
+        except RegistryError as problem:
+            return _reason(problem)
+        return None
+
+    def _name(self, server_id: str) -> str:
+        return self._server.server_names().get(server_id, server_id)
+
+    # -- each server -------------------------------------------------------------------------
+
+    async def _validate_seal(self, call: SealCall) -> None:
+        """The call has no token, so the leader must confirm the seal, whose log has a random name.
+
+        Otherwise any caller could make this server connect to an engine, and read the error.
+        """
+        if call.seal == self._seal:
+            return
+        leader = self._driver.leader_id
+        question = SealCall(call.seal, only_confirm=True)
+        if call.only_confirm or not leader or await self._call_error(leader, question):
+            raise PermissionDenied("its leader has not confirmed this migration")
+        await self._driver.validate_seal(call.seal)
+
+    async def _wait_for_leader(self, segment: Segment) -> None:
+        driver = self._driver
+        try:
+            async with asyncio.timeout(MOVE_LIMIT_S):
+                while driver.term < segment.first_term or not driver.leader_id:
+                    await self._server.forwarding.wait_for_change()
+        except TimeoutError:
+            raise TimedOut(
+                f"the log continues on {segment.engine or 'raft'}, but has no leader there yet; "
+                "see: registry operator raft list-peers"
+            ) from None
+
+
+def _reason(problem: RegistryError) -> str:
+    return getattr(problem, "reason", str(problem))
+
+
+def _listed(reasons: dict[str, str]) -> str:
+    return "; ".join(f"server {name}: {reason}" for name, reason in sorted(reasons.items()))
