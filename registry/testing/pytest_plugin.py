@@ -26,10 +26,9 @@ if TYPE_CHECKING:
     from registry.testing.agent_thread import AgentThread
     from registry.testing.change_recorder import ChangeRecorder
 
-# Failed assertions in the storage contract show the values that differ.
-_CONTRACT = "registry.testing.storage"
-if _CONTRACT not in sys.modules:
-    pytest.register_assert_rewrite(_CONTRACT)
+# Failed assertions in the contracts of engines show the values that differ.
+_CONTRACTS = {"registry.testing.storage", "registry.testing.log_engine"}
+pytest.register_assert_rewrite(*_CONTRACTS - sys.modules.keys())
 
 # The fixtures import the agent themselves, so only tests that start one pay for the import.
 
