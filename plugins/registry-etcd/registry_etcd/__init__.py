@@ -1,0 +1,27 @@
+"""A log engine for the registry: the replicated log in etcd. Start at `log.py`."""
+
+from __future__ import annotations
+
+from registry.hooks import ExternalLog, LogEngine, hookimpl
+
+from .settings import Settings
+
+__version__ = "0.1.0"
+
+__all__ = ["Settings", "open_log"]
+
+
+def open_log(settings: Settings, name: str) -> ExternalLog:
+    from .log import EtcdLog  # only servers that use the engine load gRPC
+
+    return EtcdLog(settings, name)
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+def registry_log_engines() -> list[LogEngine]:
+    return [LogEngine(name="etcd", open=open_log)]

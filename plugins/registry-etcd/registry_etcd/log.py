@@ -1,0 +1,110 @@
+"""One log in etcd: the calls of `registry.hooks.ExternalLog`.
+
+etcd has no clock that a transaction could compare, so a rival measures the claim itself. It starts
+its clock after it has read a revision of the claim, which is after the start of the holder's call.
+It takes over only if that revision is still the latest one after the claim's whole duration.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+import msgspec
+
+from registry.hooks import AppendRefused, LogTrimmed
+
+from . import wire
+from .client import EtcdClient
+from .layout import SPAN, LogKeys, decode_batch, entries_from
+from .member import EtcdError
+from .settings import Settings
+from .tail import LogTail
+
+#: An attempt fails only if another call changes the claim between our read and our write.
+_CLAIM_ATTEMPTS = 8
+
+
+class _Claim(msgspec.Struct, frozen=True):
+    holder: str | None = None
+    epoch: int = 0
+    ttl_s: float = 0.0  # 0: released
+
+
+class EtcdLog:
+    def __init__(self, settings: Settings, name: str) -> None:
+        self._client = EtcdClient(settings)
+        self._keys = LogKeys(settings.prefix, name)
+        self._tail: LogTail | None = None
+        self._seen, self._seen_at_s = (_Claim(), 0), 0.0  # a rival's claim and its revision
+
+    async def claim(self, holder: str, ttl_s: float) -> int:
+        keys = self._keys
+        for _ in range(_CLAIM_ATTEMPTS):
+            old, revision = await self._read_claim()
+            epoch, writes = old.epoch, []
+            if old.holder != holder:
+                if not ttl_s or self._age_s(old, revision) < old.ttl_s:
+                    return 0
+                epoch += 1
+                writes.append(wire.put(keys.epoch, b"%d" % epoch))
+            writes.append(wire.put(keys.claim, msgspec.json.encode(_Claim(holder, epoch, ttl_s))))
+            if await self._client.write([wire.has_revision(keys.claim, revision)], writes):
+                return epoch if ttl_s else 0
+        raise EtcdError("other calls keep changing the claim")
+
+    async def _read_claim(self) -> tuple[_Claim, int]:
+        [found] = await self._client.read(wire.get(self._keys.claim))
+        if not found:
+            return _Claim(), 0
+        return msgspec.json.decode(found[0].value, type=_Claim), found[0].revision
+
+    def _age_s(self, claim: _Claim, revision: int) -> float:
+        if self._seen != (claim, revision):
+            self._seen, self._seen_at_s = (claim, revision), time.monotonic()
+        return time.monotonic() - self._seen_at_s
+
+    async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
+        if (tail := self._tail) is not None and not tail.waiters:
+            self._tail = None
+            await tail.close()  # a leader needs no copy of its own entries
+        keys, last = self._keys, first + len(entries) - 1
+        if first == 1:
+            is_next = wire.has_revision(keys.end, 0)
+        else:
+            is_next = wire.has_value(keys.end, b"%d" % (first - 1))
+        conditions = [wire.has_value(keys.epoch, b"%d" % epoch), is_next]
+        writes = [keys.put_batch(last, entries), wire.put(keys.end, b"%d" % last)]
+        if not await self._client.write(conditions, writes):
+            raise AppendRefused
+
+    async def read(self, first: int) -> list[bytes]:
+        if self._tail is not None and (entries := self._tail.take(first)):
+            return entries
+        keys = self._keys
+        end, small, large = await self._client.read(wire.get(keys.end), *keys.get_batches(first))
+        entries = entries_from(first, sorted(map(decode_batch, small + large)))
+        if not entries and end and first <= int(end[0].value):
+            raise LogTrimmed
+        return entries
+
+    async def wait(self, after: int) -> None:
+        if self._tail is None or self._tail.has_ended:
+            self._tail = LogTail(self._client, self._keys)
+        await self._tail.wait(after)
+
+    async def trim(self, to: int) -> None:
+        keys = self._keys
+        for after in range(await self._client.read_number(keys.trimmed), to, SPAN):
+            last = min(after + SPAN, to)
+            progress = wire.put(keys.trimmed, b"%d" % last)
+            await self._client.write([], [*keys.delete_batches(after, last), progress])
+        if self._tail is not None:
+            self._tail.forget(to)
+
+    async def close(self) -> None:
+        try:
+            if self._tail is not None:
+                await self._tail.close()
+        finally:
+            await self._client.aclose()

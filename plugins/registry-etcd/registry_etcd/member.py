@@ -1,0 +1,194 @@
+"""One gRPC connection to one member of etcd: TLS, the token, and errors in one line."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import time
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import grpc  # type: ignore[import-untyped]
+
+from registry.errors import RegistryError
+
+from . import wire
+from .settings import Settings
+
+_OPTIONS = (
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.enable_retries", 0),
+    # A new channel connects at once, without the back-off of earlier channels.
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.max_receive_message_length", 16 << 20),
+    # Pings find a dead connection under an idle watch. etcd rejects more than one in 5 s.
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),
+    ("grpc.http2.max_pings_without_data", 0),
+)
+
+#: With this header, a member without a leader rejects calls and ends watches.
+_NEEDS_LEADER = ("hasleader", "true")
+
+#: etcd gives these answers without executing the request, so a second attempt is safe.
+_NEEDS_LOGIN = ("invalid auth token", "revision of auth store is old", "user name is empty")
+
+#: Each check of a password costs etcd about 0.1 s of CPU time, also that of a wrong one.
+_LOGIN_PAUSE_S = 3.0
+
+_REMEDIES = {
+    "database space exceeded": (
+        'etcd is out of space (NOSPACE); see "Space" in the README of registry-etcd'
+    ),
+    "permission denied": "the user needs the right readwrite for the prefix",
+    "user name is empty": "set user and password in plugins.settings.etcd",
+    "authentication failed": "correct user and password in plugins.settings.etcd",
+    "request is too large": "start etcd with a --max-request-bytes of 1.5 MiB or more",
+}
+
+
+class EtcdError(RegistryError):
+    """A call has failed. A write may have happened or not."""
+
+
+class EtcdRefused(EtcdError):
+    """The member works, and every other member would reject the call too."""
+
+
+def read_credentials(settings: Settings) -> grpc.ChannelCredentials:
+    """Read the TLS files; blocks. `ssl` validates them, because gRPC gives no reasons."""
+    context, names = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), f"ca_file {settings.ca_file}"
+    try:
+        if settings.ca_file:
+            context.load_verify_locations(settings.ca_file)
+        if settings.cert_file:
+            names = f"cert_file {settings.cert_file} with key_file {settings.key_file}"
+            context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+        paths = settings.ca_file, settings.key_file, settings.cert_file
+        contents = [Path(path).read_bytes() if path else None for path in paths]
+    except OSError as error:
+        raise EtcdError(f"cannot use {names}: {error.strerror}") from error
+    return grpc.ssl_channel_credentials(*contents)
+
+
+class EtcdMember:
+    """Connects at the first call. All calls raise `EtcdError`."""
+
+    def __init__(
+        self, endpoint: str, settings: Settings, credentials: grpc.ChannelCredentials | None
+    ) -> None:
+        self.endpoint, self._settings = endpoint, settings
+        target = f"dns:///{urlsplit(endpoint).netloc}"
+        if credentials is None:
+            self._channel = grpc.aio.insecure_channel(target, _OPTIONS)
+        else:
+            self._channel = grpc.aio.secure_channel(target, credentials, _OPTIONS)
+        self._token: str | None = None  # "" if etcd's authentication is off
+        self._logging_in = asyncio.Lock()
+        self._refusal, self._next_login_s = "", 0.0
+        self._watchers: set[asyncio.Task[object]] = set()
+        self._calls = 0
+        self._is_closed = False
+
+    async def probe(self) -> None:
+        """Return if the member answers and has a leader. Needs no login."""
+        read = wire.get(self._settings.prefix.encode() + b"probe", is_stale=True)
+        with suppress(EtcdRefused):
+            await self._send("KV/Txn", wire.transaction([], [read]))
+
+    async def call(self, method: str, request: bytes) -> bytes:
+        self._calls += 1
+        try:
+            if self._settings.user:
+                return await self._send_as_user(method, request)
+            return await self._send(method, request)
+        finally:
+            self._calls -= 1
+            if self._is_closed:
+                await self.close()
+
+    async def watch(self, request: bytes) -> AsyncGenerator[list[wire.Pair], None]:
+        """Yield an empty list when the watch has started, then the written keys.
+
+        It uses the token of the last call. `close` cancels the calling task.
+        """
+        start = self._channel.stream_stream("/etcdserverpb.Watch/Watch")
+        stream = start(metadata=_headers(self._token))
+        task = asyncio.current_task()
+        assert task is not None
+        self._watchers.add(task)
+        try:
+            with suppress(asyncio.InvalidStateError):  # `read` raises the reason
+                await stream.write(request)
+            while (message := await stream.read()) is not grpc.aio.EOF:
+                reply = wire.watch_reply(message)
+                if reply.is_cancelled:
+                    raise self._error(f"the watch was cancelled: {reply.reason or 'compaction'}")
+                yield reply.written
+            raise self._error("the watch has ended")
+        except grpc.aio.AioRpcError as error:
+            raise self._error(error.details() or error.code().name) from error
+        finally:
+            self._watchers.discard(task)
+            stream.cancel()
+
+    async def close(self) -> None:
+        """End the watches now, and the connection after the last call.
+
+        gRPC would raise `CancelledError` in those calls, which ends their tasks silently.
+        """
+        self._is_closed = True
+        for task in self._watchers:
+            task.cancel()  # not its stream: `write` hangs if that is cancelled before it starts
+        if not self._calls:
+            await self._channel.close()
+
+    async def _send_as_user(self, method: str, request: bytes) -> bytes:
+        if (token := self._token) is not None:
+            try:
+                return await self._send(method, request, token)
+            except EtcdError as error:
+                if not any(text in str(error) for text in _NEEDS_LOGIN):
+                    raise
+        async with self._logging_in:
+            if self._token == token:
+                self._token = await self._log_in()
+        return await self._send(method, request, self._token)
+
+    async def _log_in(self) -> str:
+        if time.monotonic() < self._next_login_s:
+            raise EtcdRefused(self._refusal)
+        request = wire.login(self._settings.user, self._settings.password)
+        try:
+            return wire.token(await self._send("Auth/Authenticate", request))
+        except EtcdRefused as error:
+            self._refusal, self._next_login_s = str(error), time.monotonic() + _LOGIN_PAUSE_S
+            raise
+        except EtcdError as error:
+            if "authentication is not enabled" in str(error):
+                return ""  # so an operator can enable it while the servers run
+            raise
+
+    async def _send(self, method: str, request: bytes, token: str | None = None) -> bytes:
+        send = self._channel.unary_unary(f"/etcdserverpb.{method}")
+        try:
+            reply: bytes = await send(request, metadata=_headers(token))
+        except grpc.aio.AioRpcError as error:
+            raise self._error(error.details() or error.code().name) from error
+        return reply
+
+    def _error(self, details: str) -> EtcdError:
+        for text, remedy in _REMEDIES.items():
+            if text in details:
+                return EtcdRefused(f"{self.endpoint}: {text}: {remedy}")
+        reason = " ".join(details.rpartition("last error: ")[2].split())
+        if "failed to connect" in details and "refused" not in reason:
+            reason += " (check the address, http or https, and the certificates)"
+        return EtcdError(f"{self.endpoint}: {reason}")
+
+
+def _headers(token: str | None) -> tuple[tuple[str, str], ...]:
+    return (_NEEDS_LEADER, ("token", token)) if token else (_NEEDS_LEADER,)

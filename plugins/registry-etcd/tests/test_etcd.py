@@ -1,0 +1,300 @@
+"""The engine against a real etcd: the contract, failing members, space, passwords and TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, aclosing, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from registry_etcd import Settings, wire
+from registry_etcd.client import EtcdClient
+from registry_etcd.layout import SPAN
+from registry_etcd.log import EtcdLog
+from registry_etcd.member import EtcdError
+from registry_etcd.testing import LocalEtcd, missing
+
+from registry import certificates
+from registry.hooks import AppendRefused, LogTrimmed
+from registry.testing.log_engine import LogEngineContract, read_all
+from registry.testing.process import AgentProcess
+
+pytestmark = [pytest.mark.skipif(bool(missing()), reason=missing()), pytest.mark.timeout(90)]
+
+Opener = Callable[..., EtcdLog]
+
+
+@pytest.fixture(scope="module")
+def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalEtcd]:
+    with LocalEtcd(tmp_path_factory.mktemp("etcd")) as running:
+        yield running
+
+
+@pytest.fixture
+async def log_on(tmp_path: Path) -> AsyncIterator[Opener]:
+    """Opens the test's log on an etcd, with further settings."""
+    async with AsyncExitStack() as stack:
+
+        def open_log(etcd: LocalEtcd, **more: Any) -> EtcdLog:
+            log = EtcdLog(Settings(**etcd.settings | more), tmp_path.name)
+            stack.push_async_callback(log.close)
+            return log
+
+        yield open_log
+
+
+async def administer(settings: dict[str, Any], method: str, *fields: int | bytes) -> bytes:
+    async with aclosing(EtcdClient(Settings(**settings))) as client:
+        return await client.call(method, wire.encode(*enumerate(fields, 1)))
+
+
+async def compact(etcd: LocalEtcd) -> None:
+    [header] = wire.decode(await administer(etcd.settings, "KV/Range", b"any"))[1]
+    await administer(etcd.settings, "KV/Compact", wire.decode(header)[3][0], True)
+
+
+async def retried(call: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a call with a time limit, as a server does."""
+    async with asyncio.timeout(30):
+        while True:
+            with suppress(EtcdError, TimeoutError):
+                return await asyncio.wait_for(call(), 1)
+            await asyncio.sleep(0.05)
+
+
+async def follow(log: EtcdLog, position: int) -> list[bytes]:
+    while not (found := await log.read(position)):
+        await log.wait(position - 1)
+    return found
+
+
+async def begin(log: EtcdLog) -> EtcdLog:
+    await log.append(await log.claim("a", 600), 1, [b"1"])
+    return log
+
+
+class TestEtcdLog(LogEngineContract):
+    @pytest.fixture
+    def open_log(self, etcd: LocalEtcd) -> Callable[[str], EtcdLog]:
+        return lambda name: EtcdLog(Settings(**etcd.settings), name)
+
+
+async def test_a_slow_follower_reads_mixed_batches_in_order(
+    etcd: LocalEtcd, log_on: Opener
+) -> None:
+    log, follower = await begin(log_on(etcd)), log_on(etcd)
+    await follower.wait(0)
+    sizes = [*range(70), 40_000, *[1 << 20, 5] * 5]  # more than a read or the watch holds
+    for position, size in enumerate(sizes, 2):
+        await log.append(1, position, [bytes(size)])
+    await compact(etcd)
+    await follower.wait(len(sizes))
+    for reader in (follower, log):
+        assert [len(entry) for entry in await read_all(reader, 2)] == sizes
+
+
+async def test_a_trim_of_several_steps_leaves_no_batch(etcd: LocalEtcd, log_on: Opener) -> None:
+    log, starts = await begin(log_on(etcd)), range(2, 2 * SPAN + 600, 256)
+    for first in starts:
+        await log.append(1, first, [bytes(first % 3 * 100)] * 256)
+    await log.trim(starts[-1] - 1)
+    for first in starts[:-1]:
+        with pytest.raises(LogTrimmed):
+            await log.read(first)
+    assert len(await log.read(starts[-1])) == 256
+
+
+async def test_the_watch_answers_reads_but_never_the_end(etcd: LocalEtcd, log_on: Opener) -> None:
+    log, follower = await begin(log_on(etcd)), log_on(etcd)
+    await follower.wait(0)
+    await log.append(1, 2, [b"2"])
+    await follower.wait(1)
+    etcd.pause(0)
+    try:
+        assert await asyncio.wait_for(follower.read(2), 5) == [b"2"]
+        other = asyncio.gather(follower.claim("a", 600))
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(follower.read(3), 0.1)
+    finally:
+        etcd.resume(0)
+    assert await other == [1]  # the timeout of one call does not cancel another
+
+
+async def test_a_wait_survives_a_reconnection_at_its_start(etcd: LocalEtcd, log_on: Opener) -> None:
+    log = await begin(log_on(etcd))
+    member, waiting = await log._client.member(), asyncio.gather(log.wait(0))
+    while not member._watchers:  # noqa: ASYNC110 - an event would wake this task too late
+        await asyncio.sleep(0)
+    await log._client.leave(member)
+    await asyncio.wait_for(waiting, 10)
+
+
+async def test_a_follower_continues_after_a_crash(etcd: LocalEtcd, log_on: Opener) -> None:
+    log, follower = await begin(log_on(etcd)), log_on(etcd)
+    await follower.wait(0)
+    etcd.kill(0)
+    try:
+        await follower.wait(1)
+        for call in (follower.wait, log.read):
+            with pytest.raises(EtcdError, match=etcd.settings["endpoints"][0]):
+                await call(1)
+    finally:
+        etcd.start()
+    await log.append(1, 2, [b"2"])
+    await compact(etcd)
+    await follower.wait(1)
+    assert await follower.read(1) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("fault", [LocalEtcd.kill, LocalEtcd.pause])
+async def test_calls_leave_a_failed_leader(
+    tmp_path: Path, log_on: Opener, fault: Callable[[LocalEtcd, int], None]
+) -> None:
+    with LocalEtcd(tmp_path, 3) as etcd:
+        log, follower = await begin(log_on(etcd)), log_on(etcd)
+        leader = etcd.leader()
+        for client in (log._client, follower._client):
+            while (member := await client.member()).endpoint != etcd.settings["endpoints"][leader]:
+                await client.leave(member)
+        await follower.wait(0)
+        fault(etcd, leader)
+        with suppress(AppendRefused):  # an attempt without an answer may have succeeded
+            await retried(lambda: log.append(1, 2, [b"2"]))
+        assert await retried(lambda: follow(follower, 2)) == [b"2"]
+        found, _ = await asyncio.gather(follow(follower, 3), log.append(1, 3, [b"3"]))
+        assert found == [b"3"]
+        assert await log.claim("a", 600) == 1
+        # A migration makes only one attempt, with a new connection.
+        assert await log_on(etcd).read(1) == [b"1", b"2", b"3"]
+
+
+async def test_a_member_without_a_leader_ends_the_wait(tmp_path: Path, log_on: Opener) -> None:
+    with LocalEtcd(tmp_path, 2, arguments=["--election-timeout=500"]) as etcd:
+        log = await begin(log_on(etcd, endpoints=etcd.settings["endpoints"][:1]))
+        await log.wait(0)
+        etcd.kill(1)
+        await log.wait(1)
+        with pytest.raises(EtcdError, match="no leader"):
+            await log.read(2)
+
+
+async def test_a_full_etcd_is_reported_and_recovers(tmp_path: Path, log_on: Opener) -> None:
+    with LocalEtcd(tmp_path, arguments=["--quota-backend-bytes=500000"]) as etcd:
+        log = await begin(log_on(etcd))
+        for entry in (bytes(600_000), b"2"):
+            with pytest.raises(EtcdError, match="etcd is out of space"):
+                await log.append(1, 2, [entry])
+        assert await log.read(1) == [b"1"]
+        [alarm] = wire.decode(await administer(etcd.settings, "Maintenance/Alarm"))[2]
+        disarm, member, no_space = 2, wire.decode(alarm)[1][0], 1
+        await administer(etcd.settings, "Maintenance/Alarm", disarm, member, no_space)
+        await log.append(1, 2, [b"2"])
+
+
+async def test_a_user_with_rights_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
+    user = {"user": "registry", "password": "sesame"}
+    with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
+        log, follower = await begin(log_on(etcd, **user)), log_on(etcd, **user)
+        for name in (b"root", b"registry"):
+            await administer(etcd.settings, "Auth/UserAdd", name, b"sesame", b"")
+            await administer(etcd.settings, "Auth/RoleAdd", name)
+            await administer(etcd.settings, "Auth/UserGrantRole", name, name)
+        read_write = wire.encode((1, 2), (2, b"/registry-log/"), (3, b"/registry-log0"))
+        await administer(etcd.settings, "Auth/RoleGrantPermission", b"registry", read_write)
+        await administer(etcd.settings, "Auth/AuthEnable")
+        await log.append(1, 2, [b"2"])
+        assert await follower.read(2) == [b"2"]
+
+        await administer(etcd.settings | user | {"user": "root"}, "Auth/AuthDisable")
+        await administer(etcd.settings, "Auth/AuthEnable")  # all tokens are invalid now
+        await follower.wait(1)
+        await log.append(1, 3, [b"3"])
+        await log.trim(2)
+        twice = etcd.settings["endpoints"] * 2  # probes have no token
+        assert await log_on(etcd, **user, endpoints=twice).read(3) == [b"3"]
+
+        for wrong, remedy in [
+            ({}, "set user and password"),
+            (user | {"password": "sesame2"}, "correct user and password"),
+            (user | {"prefix": "/other/"}, "needs the right readwrite"),
+        ]:
+            with pytest.raises(EtcdError, match=remedy) as caught:
+                await log_on(etcd, **wrong).wait(0)
+            assert "sesame" not in str(caught.value)
+
+
+async def test_an_agent_keeps_its_log_in_etcd(etcd: LocalEtcd, tmp_path: Path) -> None:
+    (tmp_path / "etcd").symlink_to(Path(wire.__file__).parent)
+    config = {"log_engine": "etcd", "plugins": {"settings": {"etcd": etcd.settings}}}
+    arguments = ["-server", "-bootstrap", f"-plugin-dir={tmp_path}"]
+    with AgentProcess(tmp_path / "_agent", arguments=arguments, config=config) as agent:
+        agent.run("kv", "put", "key", "a value to find")
+        name = agent.client.get("/v1/operator/log").json()["Name"]
+        assert agent.stop() == 0
+        assert "Traceback" not in agent.log_tail()
+    async with aclosing(EtcdClient(Settings(**etcd.settings))) as client:
+        base = f"/registry-log/{name}".encode()
+        [pairs] = await client.read(wire.get(base + b"/", base + b"0"))
+    assert any(b"a value to find" in pair.value for pair in pairs)
+
+
+def write_certificates(directory: Path) -> dict[str, str]:
+    """Return the settings for a new authority, and a certificate for clients and servers."""
+    signer, key, day = certificates.new_key(), certificates.new_key(), timedelta(days=1)
+    authority, public = certificates.new_authority(signer, "ca", day), certificates.public_key(key)
+    certificate = certificates.new_certificate(
+        authority, signer, public, name="a", lifetime=day, dns_names=[], addresses=["127.0.0.1"]
+    )
+    files = {"ca_file": authority, "cert_file": certificate, "key_file": key}
+    directory.mkdir()
+    for name, text in files.items():
+        (directory / name).write_text(text)
+    return {name: str(directory / name) for name in files}
+
+
+async def test_tls_verifies_both_sides(tmp_path: Path, log_on: Opener) -> None:
+    good, other = write_certificates(tmp_path / "good"), write_certificates(tmp_path / "other")
+    flags = ["--trusted-ca-file={ca_file}", "--cert-file={cert_file}", "--key-file={key_file}"]
+    arguments = ["--client-cert-auth", *(flag.format(**good) for flag in flags)]
+    with LocalEtcd(tmp_path, arguments=arguments) as etcd:
+        await (await begin(log_on(etcd, **good))).wait(0)
+        [url] = etcd.settings["endpoints"]
+        for wrong, reason in [
+            (good | {"ca_file": other["ca_file"]}, "CERTIFICATE_VERIFY_FAILED"),
+            (good | {"endpoints": [url.replace("127.0.0.1", "localhost")]}, "localhost"),
+            (other | {"ca_file": good["ca_file"]}, "the certificates"),
+            ({"ca_file": good["ca_file"]}, "the certificates"),
+            ({"endpoints": [url.replace("https", "http")]}, "http or https"),
+            (good | {"key_file": other["key_file"]}, "cannot use cert_file .* mismatch"),
+            (good | {"ca_file": "absent"}, "cannot use ca_file absent: No such file"),
+        ]:
+            with pytest.raises(EtcdError, match=reason):
+                await log_on(etcd, **wrong).read(1)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "reason"),
+    [
+        ({"endpoints": []}, "length >= 1"),
+        ({"endpoints": ["a:2379"]}, "HOST:PORT"),
+        ({"endpoints": ["http://a:99999"]}, "HOST:PORT"),
+        ({"endpoints": ["http://me:sesame@a:2379"]}, "HOST:PORT"),
+        ({"endpoints": ["http://a:1", "https://b:1"]}, "not mix"),
+        ({"password": "sesame"}, "set together"),
+        ({"key_file": "key"}, "set together"),
+        ({"ca_file": "ca"}, "with https"),
+    ],
+)
+def test_wrong_settings_are_rejected(wrong: dict[str, Any], reason: str) -> None:
+    with pytest.raises(msgspec.ValidationError, match=reason) as caught:
+        msgspec.convert({"endpoints": ["http://[::1]:2379"]} | wrong, Settings)
+    assert "sesame" not in str(caught.value)
