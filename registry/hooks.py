@@ -206,7 +206,9 @@ class LogEngine(msgspec.Struct, frozen=True, kw_only=True):
     `log_engine` in the configuration and `registry operator migrate` select it by name. `open`
     receives the plugin's settings and the name of a log: lower-case letters, digits and dashes. An
     unknown name is an empty log. `open` runs in a worker thread, so it may import libraries and
-    read certificates, but it does not connect. `registry.testing.log_engine` tests the contract.
+    read certificates, but it does not connect. It raises `ValueError` or `OSError` for wrong
+    settings. After a reload it is called again, and the new object continues the claim of the old
+    one. `registry.testing.log_engine` tests the contract.
     """
 
     name: Annotated[str, msgspec.Meta(pattern="^(?!raft$)[a-z][a-z0-9_-]*$")]  # not "raft"
@@ -763,7 +765,7 @@ def registry_log_engines() -> Iterable[LogEngine]:
 
     Called once at start, on servers. `open` runs in a worker thread of the plugin, and the methods
     of the log on the agent's event loop. If the hook raises, this plugin's engines are not
-    available, and a server that needs one does not start. Since 0.2.
+    available, and a server whose `log_engine` names one does not start. Since 0.2.
     """
     raise NotImplementedError
 

@@ -11,7 +11,6 @@ import logging
 import sys
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -57,8 +56,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("registry.agent")
 
-#: Election timeout of `-dev`; it is short, because there is only one server.
-DEV_ELECTION_TIMEOUT_MS = 52
+#: Election timeout of `-dev`; its only server does not wait for it. Consul's 52 ms would be too
+#: short for the claim and the calls of a log engine, to which the agent can migrate at any time.
+DEV_ELECTION_TIMEOUT_MS = 1000
 
 #: Time limit for transferring leadership before a leader leaves.
 HAND_OVER_S = 5.0
@@ -265,6 +265,7 @@ class ServerRole(AgentRole):
         agent.fields_changed()
         if self._issuer is not None:
             self._issuer.configure(agent.config)
+        self.server.driver.reopen_log()
         self._secrets = agent.config.secrets
         self._renew_sealer()
 
@@ -358,6 +359,7 @@ def _make_server(
     if data_dir is not None:
         recover_from_file(data_dir / "raft", store, machine, node_id)
     network = ServerNetwork(network_settings(config, node_id, RpcSecurity(security_rules(config))))
+    engines = _LogEngines(plugins, config.first_engine)
     driver = RaftDriver(
         server_id=node_id,
         store=store,
@@ -367,9 +369,9 @@ def _make_server(
         snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
-        open_log=partial(_open_log, plugins),
+        open_log=engines.open_log,
     )
-    plugins.log_engines()  # asks the plugins now, not while the server runs
+    driver.on_configuration = engines.report_mismatch
     node = node_registration(config, node_id)
     facts = LocalServerFacts(
         node_id=node_id,
@@ -408,10 +410,25 @@ def _make_server(
     return server
 
 
-async def _open_log(plugins: Plugins, engine: str, name: str) -> ExternalLog:
-    from registry.plugins.log_engines import log_opener  # late: most clusters use Raft
+class _LogEngines:
+    """Connects consensus with the log engines of the plugins."""
 
-    return await log_opener(plugins, engine)(name)
+    def __init__(self, plugins: Plugins, configured: str) -> None:
+        self._plugins = plugins
+        self._configured = self._in_use = configured
+        plugins.log_engines()  # asks the plugins now, not while the server runs
+
+    async def open_log(self, engine: str, name: str) -> ExternalLog:
+        from registry.plugins.log_engines import log_opener  # late: most clusters use Raft
+
+        return await log_opener(self._plugins, engine)(name)
+
+    def report_mismatch(self, configuration: Configuration) -> None:
+        if configuration.servers and configuration.segment.engine != self._in_use:
+            from registry.plugins.log_engines import log_mismatch
+
+            self._in_use = configuration.segment.engine
+            log_mismatch(self._plugins, self._configured or "raft", self._in_use or "raft")
 
 
 def _add_acl_duties(server: Server, gate: Gate, config: AgentConfig, data_dir: Path | None) -> None:
@@ -474,9 +491,7 @@ def raft_settings(config: AgentConfig) -> RaftSettings:
     settings = RaftSettings.scaled(config.performance.raft_multiplier)
     return RaftSettings(
         election_timeout_ms=(
-            DEV_ELECTION_TIMEOUT_MS
-            if config.dev_mode and not config.first_engine
-            else settings.election_timeout_ms
+            DEV_ELECTION_TIMEOUT_MS if config.dev_mode else settings.election_timeout_ms
         ),
         compaction_threshold_entries=config.raft_snapshot_threshold,
         compaction_interval_ms=config.raft_snapshot_interval_ns // MILLISECOND,

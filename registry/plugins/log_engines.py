@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -9,6 +10,8 @@ from registry.errors import ConfigError
 from registry.hooks import ExternalLog
 from registry.plugins.collection import Plugins
 from registry.plugins.settings import SETTINGS_KEY
+
+logger = logging.getLogger("registry.plugins")
 
 _HOOK = "registry_log_engines"
 
@@ -33,3 +36,26 @@ def log_opener(plugins: Plugins, engine: str) -> Callable[[str], Awaitable[Exter
         f"there is no log engine {engine!r}; known are {', '.join(sorted(known))}; "
         "another engine needs its plugin installed, enabled and configured"
     )
+
+
+def log_mismatch(plugins: Plugins, configured: str, in_use: str) -> None:
+    """Log it if this server is not configured for the engine that its cluster uses.
+
+    A server without the plugin still runs: a reload may add the settings, or the cluster may have
+    left the engine while this server was stopped.
+    """
+    try:
+        if in_use != "raft":
+            log_opener(plugins, in_use)
+    except ConfigError as missing:
+        text = "the cluster keeps its log on %s, which this server cannot follow: %s"
+        logger.error(text, in_use, missing)
+        return
+    if configured != in_use:
+        logger.warning(
+            "the cluster keeps its log on %s, and log_engine applies only to a new cluster: set "
+            'log_engine to "%s", or move the log with: registry operator migrate -to=%s',
+            in_use,
+            in_use,
+            configured,
+        )

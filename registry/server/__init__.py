@@ -1,7 +1,7 @@
-"""A server: runs Raft consensus over its store, and does the leader's work while it leads.
+"""A server: applies a replicated log (`consensus`), and does the leader's work while it leads.
 
 `Server` is the backend that the agent facade calls when this process is a server. It turns typed
-commands into Raft proposals and typed queries into reads with the requested consistency. If another
+commands into proposals and typed queries into reads with the requested consistency. If another
 server leads, it forwards both to that server (`rpc.forwarding`, over `rpc.network`).
 
 While this server leads, one task group runs the leader's work (`leader`): the catalog and the Raft

@@ -23,6 +23,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -30,7 +31,6 @@ from registry.errors import NotLeader, RegistryError, StorageError
 from registry.raft.membership import Promote, Remove, voter_ids
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.quorum import majority
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import FollowerView
 from registry.server.members import MemberPool, ServerMember, servers_of
 from registry.server.rpc.confirmation import is_responding
@@ -38,6 +38,9 @@ from registry.state.operator import AutopilotSettings
 from registry.tasks import is_set_within
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import MemberStatus
+
+if TYPE_CHECKING:
+    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.autopilot")
 
@@ -232,7 +235,7 @@ class Autopilot:
     """Runs while this server leads. Each leadership starts with an empty health history."""
 
     datacenter: str
-    consensus: RaftDriver
+    consensus: ClusterConsensus
     pool: Callable[[], MemberPool]
     settings: Callable[[], AutopilotSettings]
     monotonic: Callable[[], float] = time.monotonic

@@ -27,16 +27,18 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer, Segment, VotingRole
-from registry.raft.shell.driver import RaftDriver
 from registry.server.members import ServerMember
 from registry.tasks import is_set_within
 from registry.values.members import MemberStatus
+
+if TYPE_CHECKING:
+    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.bootstrap")
 
@@ -119,7 +121,7 @@ def candidates(servers: Sequence[ServerMember]) -> tuple[Peer, ...]:
 
 
 def peers_answer(
-    consensus: RaftDriver, servers: Sequence[ServerMember], **more: Any
+    consensus: ClusterConsensus, servers: Sequence[ServerMember], **more: Any
 ) -> PeersAnswer:
     """The answer of this server. `servers` are those of its pool, `more` are further fields."""
     return PeersAnswer(
@@ -219,7 +221,7 @@ def is_former(own_id: str, run_id: str, answers: Collection[PeersAnswer]) -> boo
 class Inquiry(ABC):
     """Asks the other servers about their cluster, in rounds with growing pauses."""
 
-    consensus: RaftDriver
+    consensus: ClusterConsensus
     #: Returns the servers of this datacenter in the gossip pool.
     servers: Callable[[], Sequence[ServerMember]]
     #: Sends the question `raft.peers` to an address; an exception counts as no answer.

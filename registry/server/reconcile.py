@@ -26,12 +26,12 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE, is_client
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
-from registry.raft.messages import Configuration
-from registry.raft.shell.driver import RaftDriver
+from registry.raft.messages import Configuration, Segment
 from registry.server.members import (
     MemberPool,
     ServerMember,
@@ -41,7 +41,7 @@ from registry.server.members import (
 )
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.restores import WriteCommand
-from registry.state.base import Command, Refused
+from registry.state.base import SEGMENTS_LEVEL, Command, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
@@ -50,6 +50,9 @@ from registry.storage.store import Reader
 from registry.tasks import is_set_within
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 from registry.values.members import Member, MemberStatus
+
+if TYPE_CHECKING:
+    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.reconcile")
 
@@ -290,7 +293,7 @@ class Reconciler:
     machine: StateMachine
     #: Raises `NotLeader` once this server does not lead.
     propose: WriteCommand
-    consensus: RaftDriver
+    consensus: ClusterConsensus
     pool: Callable[[], MemberPool]
     #: Called after each new learner: dead servers may now go (R-63).
     on_server_added: Callable[[], None] = lambda: None
@@ -306,6 +309,7 @@ class Reconciler:
         self._wake = asyncio.Event()
         self._is_running = False
         self._strays: dict[str, float] = {}  # when the pool was first seen without a node, by name
+        self._too_old: set[str] = set()  # the names of the servers that were logged as such
         #: The number of events that did not fit into the queue.
         self.dropped = 0
 
@@ -409,7 +413,7 @@ class Reconciler:
         change = raft_change(
             member, self.pool().members(), self.consensus.configuration, self.facts
         )
-        if change is None:
+        if change is None or (isinstance(change, AddLearner) and self._keeps_out(server)):
             return True
         if reason := self.change_error(change):
             logger.debug("ignored a gossip claim: member=%s reason=%s", member.name, reason)
@@ -419,6 +423,19 @@ class Reconciler:
         if isinstance(change, AddLearner):
             self.on_server_added()
         return True
+
+    def _keeps_out(self, server: ServerMember) -> bool:
+        """Whether the server is too old: it would run Raft on a log that has segments."""
+        segment = self.consensus.configuration.segment
+        is_too_old = server.feature_level < SEGMENTS_LEVEL and segment != Segment()
+        if is_too_old and server.name not in self._too_old:
+            self._too_old.add(server.name)
+            logger.error(
+                "a server is kept out until it is upgraded, because this cluster has used a log "
+                "engine: server=%s",
+                server.name,
+            )
+        return is_too_old
 
     def _may_concern_raft(self, server: ServerMember) -> bool:
         """A cheap test before the server is compared with all others, which takes a while.

@@ -31,7 +31,6 @@ from registry.errors import ConfigError, StorageError
 from registry.private_files import make_private_directory, remove_tree
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import (
-    TERMS_PER_SEGMENT,
     Configuration,
     HardState,
     Peer,
@@ -39,7 +38,7 @@ from registry.raft.messages import (
     SnapshotMeta,
     VotingRole,
 )
-from registry.raft.shell.disk import DiskLog, ServerIdentity
+from registry.raft.shell.disk import RECOVERED, DiskLog, ServerIdentity
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
 from registry.storage.store import Store
@@ -67,6 +66,9 @@ Use this directory to recover a cluster that has lost its quorum for good.
    server port. With "non_voter" a server gets the data but no vote.
 3. Put it beside this file on each of these servers, and start them. Each reads it once and
    deletes it. Changes that were in progress when the quorum was lost may take effect or be lost.
+
+A cluster on a log engine continues on Raft, without the entries that only the engine has. List only
+the server with the highest index, because a majority of the servers may lack its last entries.
 
 While a quorum is still possible, use "operator raft remove-peer" instead.
 """
@@ -192,16 +194,18 @@ def _recover(
         log.finish_install(pending)
     # Apply all entries on disk. Which ones are committed can no longer be found out.
     index = log.last_index()
+    if log.configuration.segment.number > log.segment.number:
+        index = log.configuration.index  # only no-ops follow a seal, and their indexes are reused
     while (applied := machine.applied_index) < index:
         machine.apply(log.entries(applied + 1, index + 1, _APPLY_BYTES))
     term = log.term(index) or 0
     last_term = max(log.hard_state.term, term)
     # The cluster continues on Raft: its log engine may be the part that was lost.
     meta = SnapshotMeta(
-        id=f"{term}-{index}",
+        id=RECOVERED,
         index=index,
         term=term,
-        configuration=Configuration(servers, index, Segment(last_term // TERMS_PER_SEGMENT)),
+        configuration=Configuration(servers, index, Segment(log.segment.number)),
     )
     recovered = ServerIdentity(identity.server_id, new_cluster_id(servers, identity.cluster_id))
     # A term without any vote, so an election that was in progress is void.

@@ -22,7 +22,6 @@ from registry.hooks import ChangeSink, KvValidator
 from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import LogStatus
 from registry.server.access.bound import BoundBackend
 from registry.server.access.calls import answer_checked
@@ -78,6 +77,7 @@ from registry.values.members import Member
 if TYPE_CHECKING:
     from registry.server.access.gate import Gate
     from registry.server.acl.secondary import SecondaryAcl
+    from registry.server.consensus import ClusterConsensus
     from registry.server.login.logins import Logins
     from registry.server.migration import Migrations
 
@@ -120,7 +120,7 @@ class Server:
         self,
         settings: ServerSettings,
         machine: StateMachine,
-        driver: RaftDriver,
+        driver: ClusterConsensus,
         network: ServerNetwork,
         *,
         sinks: Sequence[ChangeSink] = (),

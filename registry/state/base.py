@@ -104,7 +104,10 @@ def max_index(reader: Reader, *names: str) -> int:
 
 
 #: The set of commands that this version knows. Each release with new commands raises it by one.
-FEATURE_LEVEL: Final = 4
+FEATURE_LEVEL: Final = 5
+
+#: From this level on, a server knows log engines and migrations.
+SEGMENTS_LEVEL: Final = 5
 
 
 class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

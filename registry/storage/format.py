@@ -13,14 +13,20 @@ from registry.errors import Corrupt, NewerFormat
 from registry.storage.keys import META
 from registry.storage.store import Batch, Store
 
-#: The format that this program writes, and the newest one that it can read.
-FORMAT = 1
+#: The format of a new store.
+FIRST_FORMAT = 1
+
+#: The format of a store once its log names a log engine. Older programs would run Raft on that log.
+SEGMENTS_FORMAT = 2
+
+#: The newest format that this program can read.
+FORMAT = SEGMENTS_FORMAT
 
 FORMAT_KEY = META + b"format"
 
 
 def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
-    """Reject a store that this program would misread; write `FORMAT` into an empty one.
+    """Reject a store that this program would misread; write `FIRST_FORMAT` into an empty one.
 
     Every durable engine calls this before it returns a store. The version is synced, so that no
     directory has data without one. If `stamp` is False (read-only), an empty store stays empty.
@@ -36,7 +42,7 @@ def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
             )
         if stamp:
             batch = Batch()
-            batch.put(FORMAT_KEY, str(FORMAT).encode())
+            batch.put(FORMAT_KEY, str(FIRST_FORMAT).encode())
             store.write(batch)
             store.sync()
     elif not raw.isdigit():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import time
 from collections.abc import Callable
@@ -9,6 +10,7 @@ from typing import Any, TypeVar
 
 from registry.errors import Rejected
 from registry.raft.messages import Entry, EntryKind
+from registry.raft.ready import RaftRole, RoleChange
 from registry.server.autopilot import AutopilotReport
 from registry.server.reading.reads import Reads
 from registry.server.rpc.calls import (
@@ -29,10 +31,29 @@ T = TypeVar("T")
 
 
 class AlwaysLeader:
-    """Implements `registry.server.reading.reads.ReadGate`: every read is allowed immediately."""
+    """Implements `registry.server.consensus.Consensus` for one server without a log."""
 
     leader_id = "s1"
     cluster_id = "c1"
+    is_leader = True
+    outage = ""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.on_role_change: Callable[[RoleChange], None] = lambda change: None
+        self._machine = machine
+        self._indexes = itertools.count(machine.applied_index + 1)
+
+    async def run(self) -> None:
+        self.on_role_change(RoleChange(RaftRole.LEADER, 1, self.leader_id, "alone"))
+        await asyncio.Future()
+
+    def submit(self, data: bytes) -> asyncio.Future[Any]:
+        entry = Entry(next(self._indexes), 1, EntryKind.COMMAND, data)
+        result: asyncio.Future[Any] = asyncio.Future()
+        result.set_result(self._machine.apply([entry])[0])
+        return result
+
+    async def barrier(self) -> None: ...
 
     def try_lease_read(self) -> bool:
         return True
@@ -51,8 +72,8 @@ class InstantBackend:
 
     def __init__(self, machine: StateMachine | None = None) -> None:
         self.machine = machine or StateMachine(MemoryStore())
-        self._reads = Reads(self.machine, AlwaysLeader(), hold_timeout_s=1.0)
-        self._indexes = itertools.count(self.machine.applied_index + 1)
+        self._consensus = AlwaysLeader(self.machine)
+        self._reads = Reads(self.machine, self._consensus, hold_timeout_s=1.0)
         #: The function that answers each type of call. Tests may replace them.
         self.answers: dict[type[Call[Any]], Callable[[Any], Any]] = {
             FactsCall: lambda call: ServerFacts("127.0.0.1:8300", ["127.0.0.1:8300"], 1, []),
@@ -68,8 +89,7 @@ class InstantBackend:
 
     async def write(self, command: Command) -> Any:
         stamped = command.stamped(int(time.time() * 1000))
-        entry = Entry(next(self._indexes), 1, EntryKind.COMMAND, encode_command(stamped))
-        return self.machine.apply([entry])[0]
+        return await self._consensus.submit(encode_command(stamped))
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         return await self._reads.read(query, options)

@@ -31,7 +31,7 @@ from typing import Any, ClassVar
 import pytest
 
 from registry.errors import Locked, NewerFormat, StorageError
-from registry.storage.format import FORMAT, FORMAT_KEY
+from registry.storage.format import FIRST_FORMAT, FORMAT, FORMAT_KEY
 from registry.storage.store import Batch, Reader, Store
 from registry.testing.storage_writer import check_whole
 
@@ -432,7 +432,7 @@ class StoreContract:
 
     def test_a_new_store_records_its_format(self, store: Store) -> None:
         self.only_durable()
-        assert store.get(FORMAT_KEY) == str(FORMAT).encode()
+        assert store.get(FORMAT_KEY) == str(FIRST_FORMAT).encode()
 
     def test_a_newer_format_is_rejected_and_not_changed(self, directory: Path) -> None:
         self.only_durable()

@@ -48,3 +48,12 @@ def test_the_first_example_works(registry_agent: StartAgent, tmp_path: Path) -> 
         return any("up for" in each["Output"] for each in found)
 
     wait_until(has_run, "a run of the check")
+
+
+def test_the_example_of_a_log_engine_works(registry_agent: StartAgent, tmp_path: Path) -> None:
+    (code,) = re.findall(r"```python\n(# scratch\.py\n.*?)```", GUIDE, re.DOTALL)
+    (tmp_path / "scratch.py").write_text(code)
+    arguments = ("-dev", f"-plugin-dir={tmp_path}")
+    client = registry_agent(arguments=arguments, config={"log_engine": "scratch"}).client
+    assert client.put("/v1/kv/a").json() is True
+    assert client.get("/v1/operator/log").json()["Engine"] == "scratch"

@@ -26,7 +26,7 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
-from registry.tasks import task_group
+from registry.tasks import is_set_within, task_group
 
 logger = logging.getLogger("registry.raft")
 
@@ -55,10 +55,13 @@ class EngineCalls:
         #: Index and checksum of the last entry that both logs have; index 0: not compared yet.
         self._last = 0, 0
         self._alarms: dict[Callable[[], object], Callable[[], object]] = {}  # condition -> action
+        #: Set when the settings of the engine may have changed.
+        self.reloaded = asyncio.Event()
 
     async def run(self) -> None:
         """Follow or lead until cancelled. Failed calls are repeated without end."""
-        async with aclosing(self._engine):
+        async with aclosing(self._engine), task_group() as group:
+            group.create_task(self._follow_reloads())
             while True:
                 try:
                     await self._follow()
@@ -71,6 +74,29 @@ class EngineCalls:
     def stepped(self) -> None:
         for condition in [each for each in self._alarms if each()]:
             self._alarms.pop(condition)()
+
+    async def _follow_reloads(self) -> None:
+        """Try new settings until they work: a password may change here before the engine has it."""
+        is_pending = False
+        while True:
+            if is_pending:
+                is_new = await is_set_within(self.reloaded, self._claim_s)
+            else:
+                is_new = await self.reloaded.wait()
+            self.reloaded.clear()
+            try:
+                await self._engine.reopen(self._reopened)
+                is_pending = False
+            except EngineUnavailable as problem:
+                is_pending = True
+                if is_new:
+                    text = "the log engine keeps its settings until the new ones work: error=%s"
+                    logger.error(text, problem.reason)
+
+    def _reopened(self) -> None:
+        logger.info("the log engine uses the reloaded settings")
+        self._core.is_overdue = True  # ends the wait for the next entry
+        self._inbox.wake()
 
     # -- following ---------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from typing import TypeVar
 
 from registry.errors import EngineUnavailable, RegistryError
@@ -32,7 +32,8 @@ class LogConnection:
         try:
             async with limit:
                 if self._log is None:
-                    self._log = await self._open_log(self._engine, self._name)
+                    opened = await self._open_log(self._engine, self._name)
+                    self._log = self._log or opened  # `reopen` may have been faster
                 return await call(self._log)
         except (AppendRefused, LogTrimmed):
             raise
@@ -60,6 +61,18 @@ class LogConnection:
                 raise self.error(
                     f"it has no log {self._name}; all servers need settings for the same database"
                 )
+
+    async def reopen(self, on_replaced: Callable[[], None]) -> None:
+        """Use the present settings for all further calls; `on_replaced` must end unlimited calls.
+
+        Raises `EngineUnavailable` and changes nothing if these settings do not lead to the log.
+        """
+        other = LogConnection(self._open_log, self._engine, self._name, self._limit_s)
+        async with aclosing(other):
+            await other.validate_exists()
+            self._log, other._log = other._log, self._log
+            on_replaced()
+            await asyncio.sleep(self._limit_s)  # the calls to the former log have ended by then
 
     async def aclose(self) -> None:
         if self._log is not None:

@@ -44,6 +44,7 @@ from registry.raft.messages import (
     Segment,
     SnapshotMeta,
 )
+from registry.storage.format import FORMAT_KEY, SEGMENTS_FORMAT
 from registry.storage.keys import RAFT, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Store, prefix_stop
 
@@ -83,6 +84,9 @@ class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
     born_at: int = 0
     vote_floor: LogPosition = LogPosition()
 
+
+#: The id of the base that a manual recovery writes.
+RECOVERED = "recovered"
 
 _EMPTY_BASE = SnapshotMeta(id="", index=0, term=0, configuration=Configuration())
 
@@ -295,6 +299,9 @@ class DiskLog:
             for index in range(entries[0].index, self.last_index() + 1):
                 batch.delete(_key(index))
             batch.operations += map(_put_entry, entries)
+            for entry in entries:
+                if entry.kind is _CONFIGURATION:
+                    _raise_format(batch, decode_configuration(entry))
         self._store.write(batch)
         # Only after the write: if the store refuses the batch, this object stays unchanged.
         self.hard_state = hard_state or self.hard_state
@@ -318,7 +325,10 @@ class DiskLog:
     def begin_install(self, meta: SnapshotMeta) -> None:
         """Record that the state is about to be replaced. Until `finish_install`, a restart must
         complete the installation, because the old state may be incomplete (R-52)."""
-        self._write(_PENDING, meta)
+        batch = Batch()
+        batch.put(_PENDING, _frame(meta))
+        _raise_format(batch, meta.configuration)
+        self._store.write(batch)
         self.pending_install = meta
 
     def finish_install(self, meta: SnapshotMeta) -> None:
@@ -335,6 +345,7 @@ class DiskLog:
     def _restart_after(self, meta: SnapshotMeta, batch: Batch) -> None:
         """Drop the whole log and make `meta` the base, atomically with `batch`."""
         batch.put(_BASE, _frame(meta))
+        _raise_format(batch, meta.configuration)
         if self._terms:
             batch.delete_range(_key(self.first_index()), _key(self.last_index() + 1))
         self._store.write(batch)
@@ -437,6 +448,12 @@ def bootstrap(store: Store, configuration: Configuration, identity: ServerIdenti
 
 
 # -- encoding --------------------------------------------------------------------------------
+
+
+def _raise_format(batch: Batch, configuration: Configuration) -> None:
+    """Make older programs refuse the store, if they would misread this configuration."""
+    if configuration.segment != Segment():
+        batch.put(FORMAT_KEY, str(SEGMENTS_FORMAT).encode())
 
 
 def _key(index: int) -> bytes:

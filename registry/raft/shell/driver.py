@@ -108,6 +108,8 @@ class RaftDriver:
         #: Called with the cause when consensus has failed. The process must end then: `run` raises
         #: the same error, but a hanging disk can delay that.
         self.on_failure: Callable[[Exception], None] = lambda cause: None
+        #: Called at the start, and with each new configuration.
+        self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
         self.server_id = server_id
         self._settings = settings
         self._machine = machine
@@ -241,6 +243,8 @@ class RaftDriver:
         core = self._core
         if not core.config.segment.has_term(message.term):
             self._strays.handle(message, core)
+            if self._commit.is_idle and self._startup.join_survivor(message, core):
+                self._enter_segment()
             return
         if isinstance(message, SnapshotChunk):
             # The core validates the sender and resets its timers; it does not need the data.
@@ -325,6 +329,7 @@ class RaftDriver:
             self._published_configuration = configuration
             self._is_serving = not self._is_founding
             self._transport.set_peers(configuration)
+            self.on_configuration(configuration)
             self._configuration_changed.resolve()
 
     # -- segments ----------------------------------------------------------------------------
@@ -387,6 +392,11 @@ class RaftDriver:
             assert self._tasks is not None, "the loop is running"
             calls = EngineCalls(self._core, self._parts, self._inbox, self.engine_health)
             self._engine = calls, self._tasks.create_task(calls.run(), name="log-engine")
+
+    def reopen_log(self) -> None:
+        """Connect to the log engine anew, because its settings or certificates may have changed."""
+        if self._engine is not None:
+            self._engine[0].reloaded.set()
 
     async def prepare_seal(self, engine: str) -> Seal:
         """Create a log in this engine ("": Raft), and return the change that moves the cluster

@@ -5,12 +5,23 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from registry.errors import Corrupt
 from registry.raft.config import RaftConfig
 from registry.raft.core import RaftCore
 from registry.raft.membership import new_cluster_id, voter_ids
-from registry.raft.messages import Configuration, HardState, LogPosition, SnapshotMeta
-from registry.raft.shell.disk import ServerIdentity, TrustedStart
+from registry.raft.messages import (
+    TERMS_PER_SEGMENT,
+    AnyMessage,
+    Configuration,
+    HardState,
+    LogPosition,
+    Sealed,
+    Segment,
+    SnapshotMeta,
+)
+from registry.raft.shell.disk import RECOVERED, ServerIdentity, TrustedStart
 from registry.raft.shell.parts import ShellParts
 
 logger = logging.getLogger("registry.raft")
@@ -100,6 +111,22 @@ class CoreStartup:
         core = self._new_core(restarted=True, silent=former.is_silent)
         core.succeed(former)
         return core
+
+    def join_survivor(self, message: AnyMessage, core: RaftCore) -> bool:
+        """After a manual recovery, move the log to the later segment of another survivor.
+
+        Otherwise the two could not vote for each other. Only a server without an entry since the
+        recovery moves, so only one segment can have a majority. Returns whether the log has moved.
+        """
+        base, number = self._log.snapshot_meta(), message.term // TERMS_PER_SEGMENT
+        if base is None or base.id != RECOVERED or core.last_index != base.index:
+            return False
+        is_from_survivor = isinstance(message, Sealed) and not message.seal.index
+        if not (is_from_survivor and number > self._log.segment.number and core.accepts(message)):
+            return False
+        configuration = replace(base.configuration, segment=Segment(number))
+        self._log.finish_install(replace(base, configuration=configuration))
+        return True
 
     def _raise_term(self) -> None:
         """Give a server that has entered a segment a term of that segment."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -35,26 +35,7 @@ from registry.tasks import is_set_within
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Clearance, Gate
-
-
-class ReadGate(Protocol):
-    """The part of consensus that reads need (R-34 to R-36)."""
-
-    def try_lease_read(self) -> bool:
-        """Return whether the local state may answer a default read right now."""
-        ...
-
-    async def read_barrier(self, consistent: bool) -> None:
-        """Return when the local state may answer. Raises `NotLeader`."""
-        ...
-
-    def last_contact_ms(self) -> int: ...
-
-    @property
-    def leader_id(self) -> str: ...
-
-    @property
-    def cluster_id(self) -> str: ...
+    from registry.server.consensus import Consensus
 
 
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
@@ -69,7 +50,7 @@ class Reads:
     def __init__(
         self,
         machine: StateMachine,
-        gate: ReadGate,
+        consensus: Consensus,
         *,
         hold_timeout_s: float,
         access: Gate | None = None,
@@ -81,7 +62,7 @@ class Reads:
         self._lists = KeptLists(machine)
         self.summaries = Summaries(machine)
         self._woken = SharedReads()
-        self._gate = gate
+        self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
         #: Called when the store cannot be read: the server must then stop (R-8).
         self.on_failure: Callable[[Exception], None] = lambda cause: None
@@ -192,9 +173,9 @@ class Reads:
         rights = None if clearance is None else clearance.rights
         if isinstance(query, MemoryQuery):
             if clearance is None:
-                return query.find(self._machine, self._gate.cluster_id)
+                return query.find(self._machine, self._consensus.cluster_id)
             # Other rights show another state, so a client that follows changes has to start again.
-            view_id = self._gate.cluster_id + clearance.fingerprint()
+            view_id = self._consensus.cluster_id + clearance.fingerprint()
             return query.find_as(clearance.rights, self._machine, view_id)
         if isinstance(query, KvSearch):
             return await self._searches.find(query, rights or ALL_RIGHTS)
@@ -224,22 +205,22 @@ class Reads:
         return ReadResult(
             index=max(index, self._machine.index_floor),
             value=value,
-            known_leader=not stale or bool(self._gate.leader_id),
-            last_contact_ms=self._gate.last_contact_ms() if stale else 0,
+            known_leader=not stale or bool(self._consensus.leader_id),
+            last_contact_ms=self._consensus.last_contact_ms() if stale else 0,
             mode=mode,
         )
 
     async def admit(self, options: ReadOptions) -> str:
         """Wait until this server may answer. Returns the consistency mode of the answer."""
         if options.mode == "stale":
-            if is_fresh_enough(self._gate.last_contact_ms(), options):
+            if is_fresh_enough(self._consensus.last_contact_ms(), options):
                 return "stale"
-        elif options.mode == "default" and self._gate.try_lease_read():
+        elif options.mode == "default" and self._consensus.try_lease_read():
             return "default"
         try:
             # Hold the read until this leader may answer (R-34).
             async with asyncio.timeout(self._hold_timeout_s):
-                await self._gate.read_barrier(options.mode == "consistent")
+                await self._consensus.read_barrier(options.mode == "consistent")
         except TimeoutError as problem:
-            raise NoLeader from problem
+            raise NoLeader(self._consensus.outage) from problem
         return "default" if options.mode == "stale" else options.mode

@@ -16,16 +16,19 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from registry.errors import RegistryError
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange
 from registry.raft.messages import VotingRole
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import FollowerView
 from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.tasks import task_group
+
+if TYPE_CHECKING:
+    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.reconcile")
 
@@ -57,7 +60,7 @@ class Confirmation:
     """Remembers which servers have answered. `run` asks them while this server leads."""
 
     hello: Hello  # the greeting of this server
-    consensus: RaftDriver
+    consensus: ClusterConsensus
     #: Returns the address at which Raft is connected to a server, by id.
     connected_address: Callable[[str], str]
     security: RpcSecurity | None = None

@@ -17,7 +17,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -30,10 +30,12 @@ from registry.errors import (
     Unreachable,
 )
 from registry.raft.membership import ChangePending
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
 from registry.server.rpc.calls import LeaderCall, with_token
+
+if TYPE_CHECKING:
+    from registry.server.consensus import Consensus
 
 T = TypeVar("T")
 
@@ -92,7 +94,7 @@ class Hold:
 class Forwarding:
     """Sends the requests of one server to the leader."""
 
-    consensus: RaftDriver
+    consensus: Consensus
     pool: Pool
     #: Returns the address of a server by its id, or "" if it is unknown.
     address_of: Callable[[str], str]
@@ -176,7 +178,11 @@ class Forwarding:
                 raise refusal or problem from None
 
     def _hold(self, hold_s: float | None) -> Hold:
-        return Hold(hold_s or self.hold_timeout_s, self._random, self.pool.no_leader)
+        return Hold(hold_s or self.hold_timeout_s, self._random, self._no_leader)
+
+    def _no_leader(self) -> NoLeader:
+        outage = self.consensus.outage
+        return NoLeader(outage) if outage else self.pool.no_leader()
 
     async def _at(self, leader: str, answer: Awaitable[T], limit_s: float) -> T:
         loop = asyncio.get_running_loop()

@@ -21,18 +21,21 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from registry.errors import TooLarge, Unreachable
 from registry.raft.messages import AnyMessage, Configuration
-from registry.raft.shell.driver import RaftDriver
 from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.identification import Nonces
+
+if TYPE_CHECKING:
+    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.raft")
 
@@ -135,7 +138,7 @@ class RpcTransport:
         self._settings = settings
         self._pool = Pool(hello, settings, dial_peer=self._dial)  # its keys are peer ids
         self.nonces = Nonces()
-        self._receiver: RaftDriver | None = None
+        self._receiver: ClusterConsensus | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._links: dict[str, _Link] = {}
         self._configured: frozenset[str] = frozenset()
@@ -143,7 +146,7 @@ class RpcTransport:
         self._undecodable = 0
         self._unidentified = 0
 
-    def attach(self, receiver: RaftDriver) -> None:
+    def attach(self, receiver: ClusterConsensus) -> None:
         """Deliver incoming messages to `receiver`, and report unreachable peers to it."""
         self._receiver = receiver
 

@@ -28,10 +28,10 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
 def test_the_table_is_complete() -> None:
     assert len(KEYS) == 347
     assert Counter(key.use for key in KEYS.values()) == {
-        "core": 248,
+        "core": 249,
         "mesh": 47,
         "ent": 16,
-        "own": 25,
+        "own": 24,
         "old": 11,
     }
 

@@ -193,6 +193,7 @@ SHOWN_BY = {
     "unit/config/test_key_effects.py::test_which_signals_make_an_agent_leave": (
         "leave_on_terminate skip_leave_on_interrupt"
     ),
+    "unit/plugins/test_log_engines.py::test_registry_log_engines": "log_engine",
     "unit/config/test_loading.py::test_the_data_of_a_consul_server_is_rejected": "data_dir",
     "unit/agent/process/test_logs.py::test_configure_writes_to_the_configured_outputs": (
         "log_file log_json log_level"

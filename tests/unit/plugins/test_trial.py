@@ -103,6 +103,7 @@ def test_every_field_is_validated(hook: str) -> None:
         ("registry_change_sinks", {"kinds": {"keys"}}, "ChangeSink.kinds: Invalid enum value"),
         ("registry_definition_sources", {"suffix": "x"}, "DefinitionSource.suffix: Expected `str`"),
         ("registry_http_routes", {"pattern": "v1/x"}, "HttpRoute.pattern: Expected `str` matching"),
+        ("registry_log_engines", {"name": "raft"}, "LogEngine.name: Expected `str` matching"),
         ("registry_storage_engines", {"open": _nothing}, "gave NoneType, expected a Store"),
         ("registry_storage_engines", {"open": _full_disk}, "StorageError: store: no room"),
         ("registry_cli_commands", {"configure": lambda parser: parser.add("x")}, "AttributeError"),

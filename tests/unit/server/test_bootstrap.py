@@ -159,6 +159,13 @@ def test_a_server_with_expect_0_only_joins() -> None:
     assert decide(server_id("a"), 0, seen(ABC), there) == Join("x")
 
 
+def test_founders_must_agree_on_the_log_engine() -> None:
+    given = answers(blank("b", ABC, engine="etcd"), blank("c", ABC))
+    assert decide(server_id("a"), 3, seen(ABC), given, "etcd") == Conflict(
+        "c has the log_engine raft, and this server etcd"
+    )
+
+
 def test_all_servers_write_the_same_first_configuration() -> None:
     """R-58: the servers are sorted by id, and permanent non-voters are learners."""
     members = [*expecting("bca"), *expecting("d", nonvoter="1")]

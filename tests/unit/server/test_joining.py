@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.hooks import ExternalLog
 from registry.raft.messages import VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.driver import RaftDriver
@@ -29,7 +30,9 @@ from registry.state.base import ReadOptions
 from registry.state.catalog.queries import ListNodes
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine
+from registry.storage.format import FORMAT_KEY
 from registry.storage.memory import MemoryStore
+from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from registry.values.members import Member, MemberStatus
 from support.pool import DATACENTER, FakePool, server_id, server_member
@@ -44,6 +47,10 @@ class SharedPool(FakePool):
     def __init__(self) -> None:
         super().__init__()
         self.listeners: list[Server] = []
+        self._engine = MemoryEngine()
+
+    async def open_log(self, engine: str, name: str) -> ExternalLog:
+        return self._engine.open(name)
 
     def tell(self, member: Member) -> None:
         if member.status is MemberStatus.REAPED:
@@ -71,9 +78,11 @@ class Machine:
         node_id: str = "",
         store: MemoryStore | None = None,
         reuses_id: bool = False,
+        engine: str = "",
+        **tags: str,
     ) -> None:
         self.name, self.id, self.address = name, node_id or server_id(name), f"127.0.0.1:{port}"
-        tags = {"id": self.id} | ({"expect": str(expect)} if expect else {})
+        tags |= {"id": self.id} | ({"expect": str(expect)} if expect else {})
         self.member = server_member(name, address="127.0.0.1", port=port, tags=tags)
         network = ServerNetwork(
             NetworkSettings(
@@ -97,6 +106,7 @@ class Machine:
             settings=RaftSettings(election_timeout_ms=400),
             rng=random.Random(name),
             reuses_id=reuses_id,
+            open_log=pool.open_log,
         )
         facts = LocalServerFacts(
             node_id=self.id,
@@ -105,7 +115,9 @@ class Machine:
             datacenter=DATACENTER,
             server_port=port,
         )
-        settings = ServerSettings(facts, autopilot=SETTINGS, bootstrap_expect=expect)
+        settings = ServerSettings(
+            facts, autopilot=SETTINGS, bootstrap_expect=expect, first_engine=engine
+        )
         self.server = Server(settings, machine, self.driver, network)
         self.server.attach(pool)
         pool.listeners.append(self.server)
@@ -191,11 +203,37 @@ async def test_three_servers_create_a_cluster_and_register(cluster: Cluster) -> 
 async def test_a_new_server_joins_catches_up_and_becomes_a_voter(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.server.write(KvSet(key=b"k", value=b"v"))
-    late = cluster.start("d")
+    late = cluster.start("d", ft_commands="4")
     await until(lambda: leader.roles().get(late.id) is VotingRole.VOTER, "the vote of d")
     result = await late.server.read(KvGet(key=b"k"), ReadOptions())
     assert result.value is not None
     assert result.value.value == b"v"
+    assert not any(each.store.get(FORMAT_KEY) for each in cluster.machines.values())
+
+
+@pytest.mark.parametrize("returns_to_raft", [False, True])
+async def test_only_new_versions_join_a_cluster_that_has_used_an_engine(
+    returns_to_raft: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(autopilot, "HEALTH_INTERVAL_S", 0.05)
+    monkeypatch.setattr(autopilot, "ACT_INTERVAL_S", 0.1)
+    async with running() as cluster:
+        for name in "abc":
+            cluster.start(name, expect=3, engine="one")
+        leader = await cluster.leader()
+        await leader.server.write(KvSet(key=b"k", value=b"v"))
+        assert leader.driver.configuration.segment.engine == "one"
+        if returns_to_raft:
+            await leader.driver.change_configuration(await leader.driver.prepare_seal(""))
+        old = cluster.start("old", ft_commands="4")
+        await until(lambda: "kept out until it is upgraded" in caplog.text)
+        cluster.pool.tell(old.member)
+        new = cluster.start("new")
+        await until(lambda: new.roles().get(new.id) is VotingRole.VOTER)
+        assert KvGet(key=b"k").run(new.store)[1] is not None
+        assert leader.store.get(FORMAT_KEY) == new.store.get(FORMAT_KEY) == b"2"
+        assert old.id not in leader.roles()
+        assert caplog.text.count("kept out until it is upgraded") == 1
 
 
 async def test_a_configured_id_is_reused_only_after_its_old_entry_is_removed(

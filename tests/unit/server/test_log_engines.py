@@ -83,7 +83,7 @@ async def test_without_the_engine_only_stale_reads_work(cluster: LocalCluster) -
     with patch.multiple(log_of(cluster), claim=down, read=down, append=down):
         with pytest.raises(OutcomeUnknown, match="the log engine one is unavailable"):
             await leader.server.write(KvSet(key=b"a"))
-        with pytest.raises(NoLeader):
+        with pytest.raises(NoLeader, match="the log engine one is unavailable"):
             await read(leader)
         assert {await read(each, "stale") for each in cluster.alive} == {b"first"}
     await write(cluster, b"again")
@@ -113,6 +113,9 @@ async def test_a_server_behind_the_trimmed_log_gets_a_snapshot(cluster: LocalClu
 
 async def test_an_engine_that_lost_entries_is_not_continued(cluster: LocalCluster) -> None:
     log = log_of(cluster)
+    before = cluster.alive[0].driver.configuration.segment.seal.index - 1
+    # The leader's duties also write, and only a server that has an entry notices its loss.
+    await until(lambda: all(each.driver.commit_index == before + log.end for each in cluster.alive))
     log.entries.pop()
     end = log.end
     with pytest.raises(OutcomeUnknown):

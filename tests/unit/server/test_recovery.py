@@ -14,14 +14,25 @@ from typing import Any
 import pytest
 
 from registry.errors import ConfigError
-from registry.raft.membership import AddLearner
-from registry.raft.messages import Configuration, Entry, EntryKind, HardState, Peer, VotingRole
+from registry.raft.membership import AddLearner, encode_configuration
+from registry.raft.messages import (
+    Configuration,
+    Entry,
+    EntryKind,
+    HardState,
+    LogPosition,
+    Peer,
+    Segment,
+    SnapshotMeta,
+    VotingRole,
+)
 from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
 from registry.server.recovery import INFO_FILE, PEERS_FILE, read_peers, recover_from_file
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine, encode_command
+from registry.storage.format import FORMAT_KEY
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Store
@@ -351,3 +362,48 @@ async def test_a_recovered_server_reads_its_cluster_id_from_disk(lost: dict[str,
     assert servers.drivers["a"].cluster_id == identity.cluster_id != ""
     async with servers.running():
         await (await servers.leader("a")).propose(encode_command(command(b"n", b"1").stamped(3)))
+
+
+def stop_in_migration(disk: Disk, stage: str) -> None:
+    """Write the log of a server that stopped at this stage of a migration to an engine."""
+    disk.write_log(command(b"k", b"raft"))
+    assert disk.store.get(FORMAT_KEY) is None
+    if stage == "before":
+        return
+    log, segment = DiskLog(disk.store), Segment(1, "lost", "log", LogPosition(3, 3))
+    sealed = Configuration(THREE.servers, 3, segment)
+    seal = Entry(3, 3, EntryKind.CONFIGURATION, encode_configuration(sealed))
+    log.save(None, [seal, Entry(4, 4, EntryKind.NOOP)])
+    assert disk.store.get(FORMAT_KEY) == b"2"
+    if stage != "sealed":
+        StateMachine(disk.store).apply(log.entries(1, 4, 1 << 20))
+        log.finish_install(SnapshotMeta("3-3", 3, 3, sealed))
+    if stage == "engine":
+        term, data = segment.first_term + 2, encode_command(command(b"k", b"engine").stamped(1))
+        log.save(HardState(term), [Entry(4, term, EntryKind.COMMAND, data)])
+
+
+@pytest.mark.parametrize(
+    "stages",
+    [
+        "engine engine",
+        "engine cut",
+        "engine sealed",
+        "engine before",
+        "cut sealed",
+        "sealed before",
+    ],
+)
+async def test_survivors_of_a_migration_continue_on_raft(stages: str, tmp_path: Path) -> None:
+    disks = {name: Disk(tmp_path, name) for name in "ab"}
+    for disk, stage in zip(disks.values(), stages.split(), strict=True):
+        stop_in_migration(disk, stage)
+        disk.request("a", "b")
+        assert disk.recover()
+    servers = Servers(disks)
+    async with servers.running():
+        leader = await servers.leader("a", "b")
+        await leader.barrier()
+        assert not leader.configuration.segment.engine
+        latest = b"engine" if "engine" in stages else b"raft"
+        assert disks["a"].value(b"k") == disks["b"].value(b"k") == latest

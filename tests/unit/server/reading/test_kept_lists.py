@@ -129,7 +129,10 @@ async def test_only_the_changed_row_is_encoded_again(
 ) -> None:
     monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
     replica, shown = filled(20), list[Any]()
-    reads, show = Reads(replica.machine, AlwaysLeader(), hold_timeout_s=1.0), shown.append
+    reads, show = (
+        Reads(replica.machine, AlwaysLeader(replica.machine), hold_timeout_s=1.0),
+        shown.append,
+    )
     for version, count in ((1, 20), (2, 21), (2, 21)):
         write(replica, 7, version)
         await body_of((await reads.read(query, ReadOptions(takes_pages=True))).value, show)

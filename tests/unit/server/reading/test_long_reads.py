@@ -149,7 +149,7 @@ async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
     old, new = Replica(), Replica()
     for replica, value in ((old, b"old"), (new, b"new")):
         replica.apply_all([KvSet(key=b"%d" % number, value=value) for number in range(ROWS)])
-    reads = Reads(old.machine, AlwaysLeader(), hold_timeout_s=1.0)
+    reads = Reads(old.machine, AlwaysLeader(old.machine), hold_timeout_s=1.0)
     with every_read_is_long():
         async with asyncio.TaskGroup() as group:
             read = group.create_task(reads.read(KvList(), ReadOptions()))

@@ -1,0 +1,118 @@
+"""The protocols between a server and its replicated log, which Raft or a log engine keeps.
+
+Requests need only `Consensus`. `ClusterConsensus` adds the management of the cluster.
+`registry.raft.shell.driver.RaftDriver` implements both, with the core of the present segment, and
+documents the errors of each call. Only type checkers import this module.
+"""
+
+from __future__ import annotations
+
+from asyncio import Future
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from registry.raft.membership import ConfigChange, Seal
+from registry.raft.messages import AnyMessage, Configuration, LogPosition
+from registry.raft.ready import RoleChange
+from registry.raft.shell.reports import EngineHealth, FollowerView
+
+
+class Consensus(Protocol):
+    """Orders writes and admits reads. On a follower, proposals and barriers raise `NotLeader`."""
+
+    #: Called at each change of role or leader, before any waiting request learns of it.
+    on_role_change: Callable[[RoleChange], None]
+
+    async def run(self) -> None:
+        """Apply committed commands until cancelled."""
+
+    def submit(self, data: bytes) -> Future[Any]:
+        """Propose a command. The future has its result once it is durable and applied."""
+
+    async def barrier(self) -> None:
+        """Return once all earlier proposals are applied here."""
+
+    async def read_barrier(self, consistent: bool) -> None:
+        """Return once the local state may answer a read (R-34 to R-36)."""
+
+    def try_lease_read(self) -> bool:
+        """Whether the local state may answer a default read without a barrier."""
+
+    def last_contact_ms(self) -> int:
+        """The age of the local state, for stale reads."""
+
+    @property
+    def is_leader(self) -> bool: ...
+
+    @property
+    def leader_id(self) -> str:
+        """The leader's id as this server knows it, or "" if unknown."""
+
+    @property
+    def outage(self) -> str:
+        """The reason for `NoLeader` if a log engine causes it, else ""."""
+
+    @property
+    def cluster_id(self) -> str: ...
+
+
+class ClusterConsensus(Consensus, Protocol):
+    """Also manages the list of servers and the place of the log, and reports their state."""
+
+    server_id: str
+    engine_health: EngineHealth
+    on_failure: Callable[[Exception], None]
+
+    # The list of servers, and migrations
+
+    @property
+    def configuration(self) -> Configuration: ...
+    @property
+    def is_configuration_committed(self) -> bool: ...
+    async def change_configuration(self, change: ConfigChange | Seal) -> None: ...
+    async def wait_until_removed(self) -> None: ...
+    async def prepare_seal(self, engine: str) -> Seal: ...
+    async def validate_seal(self, seal: Seal) -> None: ...
+
+    # Entering a cluster
+
+    @property
+    def is_blank(self) -> bool: ...
+    @property
+    def is_silent(self) -> bool: ...
+    async def bootstrap(self, configuration: Configuration) -> None: ...
+    async def adopt_cluster(self, cluster_id: str) -> None: ...
+    async def take_part(self, term: int, position: LogPosition) -> None: ...
+
+    # Leadership
+
+    def campaign(self) -> None: ...
+    def begin_read(self) -> Future[None]: ...
+    async def transfer(self, target: str | None = None) -> None: ...
+    async def wait_for_leader(self) -> str: ...
+
+    # Input from the network and from reloads
+
+    def receive(self, message: AnyMessage) -> None: ...
+    def unreachable(self, peer: str) -> None: ...
+    def gone(self, peer: str) -> None: ...
+    def reopen_log(self) -> None: ...
+
+    # Progress
+
+    @property
+    def term(self) -> int: ...
+    @property
+    def last_term(self) -> int: ...
+    @property
+    def last_index(self) -> int: ...
+    @property
+    def commit_index(self) -> int: ...
+    @property
+    def applied_index(self) -> int: ...
+    @property
+    def commit_position(self) -> LogPosition: ...
+    @property
+    def durable_position(self) -> LogPosition: ...
+    def followers(self) -> dict[str, FollowerView]: ...
+    def statistics(self) -> dict[str, str]: ...

@@ -1,0 +1,144 @@
+"""The hook for log engines in a whole agent: its start, its reloads and its messages."""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
+
+import msgspec
+import pytest
+
+from registry.agent.process.startup import prepare
+from registry.config.flags import parse_agent_flags
+from registry.errors import ConfigError
+from registry.hooks import LogEngine, hookimpl
+from registry.plugins import Plugins
+from registry.testing.in_process import InProcessAgent, agent_in_process
+from registry.testing.memory_engine import LogInMemory, MemoryEngine
+from support.servers import until
+
+
+class Settings(msgspec.Struct):
+    password: str
+
+
+class Database:
+    """A plugin whose engine knows two passwords. Any other one leads to an empty database."""
+
+    def __init__(self) -> None:
+        self.engine = MemoryEngine()
+        self.passwords = {"old", "new"}
+        self.opened: dict[str, Any] = {}
+
+    @hookimpl
+    def registry_settings(self) -> type[Settings]:
+        return Settings
+
+    @hookimpl
+    def registry_log_engines(self) -> list[LogEngine]:
+        return [LogEngine(name="db", open=self.open)]
+
+    def open(self, settings: Settings, name: str) -> Any:
+        assert threading.current_thread().name.startswith("plugin-db-")
+        log = self.engine.open(name) if settings.password in self.passwords else LogInMemory()
+        self.opened[settings.password] = AsyncMock(wraps=log)
+        return self.opened[settings.password]
+
+
+def with_password(password: str) -> dict[str, Any]:
+    return {"plugins": {"settings": {"db": {"password": password}}}}
+
+
+ON_DB = {"log_engine": "db", **with_password("old")}
+
+
+async def put(agent: InProcessAgent, path: str) -> None:
+    response = await agent.http.put(f"/v1/{path}")
+    assert response.is_success, response.text
+
+
+async def set_password(agent: InProcessAgent, password: str) -> None:
+    agent.write_config("db.json", with_password(password))
+    await put(agent, "agent/reload")
+
+
+async def test_registry_log_engines(caplog: pytest.LogCaptureFixture) -> None:
+    async with agent_in_process({"db": (db := Database())}, config=ON_DB) as agent:
+        await put(agent, "kv/greeting")
+    (log,) = db.engine.logs.values()
+    assert any(b"greeting" in entry for entry in log.entries)
+    assert "the cluster keeps its log" not in caplog.text
+
+
+async def test_new_settings_replace_the_old_ones_once_they_work(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with agent_in_process({"db": (db := Database())}, config=ON_DB) as agent:
+        await put(agent, "kv/a")
+        (log,) = db.engine.logs.values()
+        epoch = log.epoch
+        await set_password(agent, "early")
+        await until(lambda: "keeps its settings until the new ones work" in caplog.text)
+        await put(agent, "kv/b")
+        db.passwords.add("early")
+        await until(lambda: db.opened["old"].close.called)
+        await put(agent, "kv/c")
+        assert db.opened["early"].append.called
+        assert log.epoch == epoch
+
+
+async def test_a_development_agent_migrates_after_a_reload(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with agent_in_process({"db": (db := Database())}) as agent:
+        refused = await agent.http.put("/v1/operator/migrate?to=db")
+        assert "lacks settings: plugins.settings.db" in refused.text
+        await set_password(agent, "new")
+        await put(agent, "operator/migrate?to=db")
+        await put(agent, "kv/a")
+        _, claim_s = db.opened["new"].claim.call_args.args
+    assert claim_s >= 1
+    assert caplog.text.count("registry operator migrate -to=raft") == 1
+
+
+async def test_a_server_without_its_engine_says_so_and_opens_it_after_a_reload(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    plugins = {"db": Database()}
+    server: dict[str, Any] = {"arguments": ("-server", "-bootstrap"), "data_dir": tmp_path}
+    async with agent_in_process(plugins, config=ON_DB, **server) as agent:
+        await put(agent, "kv/a")
+    impatient = {"performance": {"rpc_hold_timeout": "50ms"}}
+    async with agent_in_process(plugins, config=impatient, **server) as agent:
+        refused = await agent.http.get("/v1/kv/a")
+        assert refused.text == "No cluster leader: the log engine db is unavailable"
+        assert "this server cannot follow: the plugin 'db' lacks settings" in caplog.text
+        await set_password(agent, "new")
+        await until(lambda: "new" in plugins["db"].opened)
+
+
+class Broken:
+    @hookimpl
+    def registry_log_engines(self) -> list[LogEngine]:
+        raise ImportError("no driver")
+
+
+@pytest.mark.parametrize(
+    ("role", "engine", "text"),
+    [
+        ("-server", "other", "there is no log engine 'other'; known are raft"),
+        ("-server", "db", "the plugin 'db' lacks settings: plugins.settings.db"),
+        ("-server", "broken", "the plugin 'broken' failed: .* no driver"),
+        ("-server=false", "db", "'log_engine' requires 'server = true'"),
+    ],
+)
+def test_an_unusable_engine_is_refused(role: str, engine: str, text: str, tmp_path: Path) -> None:
+    plugins = Plugins.load()
+    plugins.add("db", Database())
+    plugins.add("broken", Broken())
+    flags = [role, "-bind=127.0.0.1", f"-data-dir={tmp_path}", f'-hcl=log_engine="{engine}"']
+    with pytest.raises(ConfigError, match=text):
+        prepare(parse_agent_flags(flags), plugins)
+    plugins.close()
