@@ -120,6 +120,13 @@ class LogEngineContract:
             assert await rival.claim("b", _LONG_S) == 0
             assert await log.claim("c", _LONG_S) == 0  # the name counts, not the connection
 
+    async def test_a_holder_continues_on_a_new_connection(self, connect: Connect) -> None:
+        await _fill(connect(), [b"1"])
+        await connect().append(1, 2, [b"2"])
+        assert await connect().claim("a", _LONG_S) == 1
+        assert await connect().claim("a", 0) == 0
+        assert await connect().claim("b", _LONG_S) == 2
+
     async def test_a_released_claim_is_free_at_once(self, connect: Connect) -> None:
         logs = {"a": connect(), "b": connect()}
         for epoch, holder in enumerate("abab", 1):

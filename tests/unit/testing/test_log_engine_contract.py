@@ -20,6 +20,7 @@ TAKE, ADD, PAUSE = "self.holder, self.epoch = h", "self.entries += entries", "aw
 #: Part of a test's name -> a text in the engine, and a replacement that this test must notice.
 DEFECTS = {
     "renewal_keeps": ("self.expires_s = now_s", "self.epoch += 1; self.expires_s = now_s"),
+    "new_connection": ("self.logs.setdefault(name, LogInMemory())", "LogInMemory()"),
     "free_at_once": ("now_s + ttl_s", "now_s + (ttl_s or 1)"),
     "only_the_holder": ("if holder != self.holder", "if ttl_s and holder != self.holder"),
     "never_ends_early": ("now_s + ttl_s", "now_s + ttl_s * 0.8"),

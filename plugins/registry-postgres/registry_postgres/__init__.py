@@ -1,0 +1,27 @@
+"""Keeps the replicated log of the registry in PostgreSQL. Start at `log.py`."""
+
+from __future__ import annotations
+
+from registry.hooks import ExternalLog, LogEngine, hookimpl
+
+from .settings import Settings
+
+__version__ = "0.1.0"
+
+
+def open_log(settings: Settings, name: str) -> ExternalLog:
+    try:
+        from .log import PostgresLog  # late: only servers on this engine load asyncpg
+    except ModuleNotFoundError as missing:
+        raise ValueError(f"the plugin needs a package: pip install {missing.name}") from missing
+    return PostgresLog(settings, name)
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+def registry_log_engines() -> list[LogEngine]:
+    return [LogEngine(name="postgres", open=open_log)]

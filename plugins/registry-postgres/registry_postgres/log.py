@@ -1,0 +1,71 @@
+"""One log in PostgreSQL: a row for its claim, and a row for each appended batch.
+
+The claim uses no wall clock, which can jump, and differs after a failover. Each renewal increases a
+counter. A rival that has seen the same count for the holder's `ttl_s`, on its own monotonic clock,
+takes the claim by compare-and-swap on that count.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Sequence
+
+from msgspec import msgpack
+
+from registry.hooks import AppendRefused, LogTrimmed
+
+from . import statements
+from .connections import PrimaryPool
+from .listener import EndListener
+from .settings import Settings
+
+_decode_batch = msgpack.Decoder(list[bytes]).decode
+
+
+class PostgresLog:
+    """Implements `registry.hooks.ExternalLog`."""
+
+    def __init__(self, settings: Settings, name: str) -> None:
+        self._name, self._pool = name, PrimaryPool(settings)
+        digest = hashlib.sha256(f"{settings.schema}.{name}".encode()).hexdigest()
+        self._channel = f"registry_{digest[:32]}"  # a channel's name has at most 63 bytes
+        self._listener = EndListener(self._pool, name, self._channel)
+        self._seen_renewals, self._expires_s = 0, 0.0  # of another holder's claim
+
+    async def claim(self, holder: str, ttl_s: float) -> int:
+        if not ttl_s:
+            await self._pool.fetch(statements.RELEASE, self._name, holder)
+            return 0
+        expired = self._seen_renewals if time.monotonic() >= self._expires_s else 0
+        if granted := await self._pool.fetch(statements.CLAIM, self._name, holder, ttl_s, expired):
+            return int(granted[0]["epoch"])
+        for renewals, held_s in await self._pool.fetch(statements.OBSERVE, self._name):
+            if renewals != self._seen_renewals:
+                # Count from the answer: only then is it certain that the holder's call has begun.
+                self._seen_renewals, self._expires_s = renewals, time.monotonic() + held_s
+        return 0
+
+    async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
+        batch = first, first + len(entries) - 1, msgpack.encode(entries)
+        if not await self._pool.fetch(statements.APPEND, self._name, epoch, *batch, self._channel):
+            raise AppendRefused
+        self._listener.rest()  # a leader needs no notifications of its own appends
+
+    async def read(self, first: int) -> list[bytes]:
+        batches = await self._pool.fetch(statements.READ, self._name, first)
+        start = batches[0]["first"] if batches else first
+        if start > first:
+            raise LogTrimmed
+        return [entry for _, raw in batches for entry in _decode_batch(raw)][first - start :]
+
+    async def wait(self, after: int) -> None:
+        await self._listener.wait(after)
+
+    async def trim(self, to: int) -> None:
+        while await self._pool.fetch(statements.TRIM, self._name, to):
+            pass
+
+    async def close(self) -> None:
+        self._listener.close()
+        self._pool.close()

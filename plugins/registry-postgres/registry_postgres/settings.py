@@ -1,0 +1,80 @@
+"""The settings in `plugins.settings.postgres`."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated
+from urllib.parse import parse_qsl, unquote
+
+import msgspec
+
+from registry.hooks import Secret
+
+VERIFYING_MODES = ("verify-ca", "verify-full")
+_SSL_MODES = ("disable", "prefer", "require", *VERIFYING_MODES)
+
+# The parsers of urllib and asyncpg quote parts of a bad URL, which may be parts of the password.
+_URL = r"postgres(?:ql)?://(?:([^:@/]*)(?::([^@]*))?@)?([^@/?]+)(?:/([^@/?]*))?(?:\?([^@]*))?"
+_HOST = r"(?:\[([\w:.%]+)\]|([\w.%-]+))(?::([0-9]{1,5}))?"
+_BAD_URL = "url must be postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with %40 for any other @"
+
+
+class DatabaseUrl(msgspec.Struct, frozen=True):
+    """The parts of a URL; missing ones are empty."""
+
+    hosts: tuple[tuple[str, int], ...]
+    user: str
+    password: str
+    database: str
+    sslmode: str
+
+
+def parse_url(url: str) -> DatabaseUrl:
+    """Raises `ValueError` with a text that has no part of the password."""
+    if not (found := re.fullmatch(_URL, url)):
+        raise ValueError(_BAD_URL)
+    user, password, hosts, database, query = found.groups("")
+    addresses = tuple(map(_parse_host, hosts.split(",")))
+    parameters = dict(parse_qsl(query, keep_blank_values=True))
+    sslmode = parameters.pop("sslmode", "")
+    if parameters:
+        raise ValueError(
+            f"url takes only the parameter sslmode, not {next(iter(parameters))}; "
+            "see the settings password, ca_file, cert_file and key_file"
+        )
+    if sslmode and sslmode not in _SSL_MODES:
+        raise ValueError(f"sslmode must be one of {', '.join(_SSL_MODES)}")
+    return DatabaseUrl(addresses, unquote(user), unquote(password), unquote(database), sslmode)
+
+
+def _parse_host(text: str) -> tuple[str, int]:
+    found = re.fullmatch(_HOST, text)
+    if not found or not 0 < (port := int(found[3] or 5432)) < 1 << 16:
+        raise ValueError(_BAD_URL)
+    return unquote(found[1] or found[2]), port
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """`url` has no default: without it the plugin does nothing."""
+
+    url: Annotated[str, Secret]
+    password: Annotated[str, Secret] = ""
+    schema: str = "public"
+    ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+
+    def __post_init__(self) -> None:
+        if self.sslmode not in VERIFYING_MODES and (self.ca_file or self.cert_file):
+            raise ValueError("ca_file and cert_file need sslmode verify-full or verify-ca")
+        if self.sslmode == "verify-ca" and not self.ca_file:
+            raise ValueError("sslmode verify-ca needs ca_file")
+        if bool(self.cert_file) != bool(self.key_file):
+            raise ValueError("cert_file and key_file must be set together")
+        if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
+            raise ValueError("schema must be a name of lower-case letters, digits and underscores")
+
+    @property
+    def sslmode(self) -> str:
+        default = "verify-full" if self.ca_file or self.cert_file else "prefer"
+        return parse_url(self.url).sslmode or default
