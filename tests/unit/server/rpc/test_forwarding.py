@@ -314,6 +314,7 @@ async def test_two_servers_that_each_expect_the_other_to_lead(
 
     class Mistaken:
         is_leader = False
+        outage = ""
         leader_id = third.id
         leader_address = third.address
 
