@@ -39,7 +39,7 @@ from registry.membership.serf.values import (
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
 from registry.membership.swim.crypto import Keyring
-from registry.membership.swim.packets import PLAIN_REFUSED, Envelope
+from registry.membership.swim.packets import PLAIN_REFUSED, GossipEnvelope
 from registry.membership.swim.stream_reading import read_stream
 from registry.membership.swim.wire import (
     ErrorReply,
@@ -406,7 +406,7 @@ async def test_a_long_push_pull_is_merged_completely() -> None:
             async with asyncio.timeout(15):
                 answer = await reader.read()
             writer.close()
-        heard = read_stream(Envelope(), answer)
+        heard = read_stream(GossipEnvelope(), answer)
         assert isinstance(heard, PushPull)
         assert len(heard.nodes) == len(strangers) + 1
         left = [one for one in alpha.pool.members() if one.status is not MemberStatus.ALIVE]
@@ -420,7 +420,7 @@ async def test_an_encrypted_pool_rejects_a_plain_stream_at_its_first_byte() -> N
         async with asyncio.timeout(5):
             answer = await reader.read()
         writer.close()
-    heard = read_stream(Envelope(keyring=Keyring([KEY])), answer)
+    heard = read_stream(GossipEnvelope(keyring=Keyring([KEY])), answer)
     assert heard == ErrorReply(PLAIN_REFUSED)
 
 

@@ -26,7 +26,7 @@ from registry.membership.swim.packets import (
     COMPOUND_ENTRY_BYTES,
     COMPOUND_HEADER_BYTES,
     COMPOUND_PARTS_MAX,
-    Envelope,
+    GossipEnvelope,
 )
 from registry.membership.swim.stream_reading import StreamResult
 from registry.membership.swim.wire import Encodable, NodeState, encode, encode_user
@@ -49,7 +49,7 @@ class SwimContext:
     #: The address at which other nodes reach this one. Its port also replaces a missing port.
     address: Address
     rng: random.Random
-    envelope: Envelope
+    envelope: GossipEnvelope
     delegate: Delegate = field(init=False)  # set by `SwimCore.start`
     now_ms: float = 0.0
     is_leaving: bool = False

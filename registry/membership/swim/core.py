@@ -27,7 +27,7 @@ from registry.membership.swim.context import SwimContext
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.exchange import Exchange
 from registry.membership.swim.members import NodeEntry
-from registry.membership.swim.packets import Envelope
+from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.probe import Prober
 from registry.membership.swim.relay import Relays
@@ -67,7 +67,7 @@ class SwimCore:
     ) -> None:
         self._config = config
         #: The shell needs it to read streams.
-        self.envelope = Envelope(
+        self.envelope = GossipEnvelope(
             keyring, config.compresses, config.verifies_incoming, config.encrypts_outgoing
         )
         self._context = SwimContext(config, name, address, rng, self.envelope)

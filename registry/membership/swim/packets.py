@@ -3,8 +3,8 @@
     packet:  encrypt( crc( compress( compound( message, message, … ) ) ) )
     stream:  encrypt( compress( message ) )
 
-Each layer is optional, the order is fixed. `Envelope` adds and removes the layers. Depth and size
-are limited, so that a small packet cannot expand without end.
+Each layer is optional, the order is fixed. `GossipEnvelope` adds and removes the layers. Depth and
+size are limited, so that a small packet cannot expand without end.
 
 Source: gossip.md, sections 2.2 to 2.6.
 """
@@ -78,7 +78,7 @@ class OuterLayerError(RemoteProtocolError):
     """A layer around a stream's message cannot be removed. The sender gets this text as reply."""
 
 
-class Envelope(msgspec.Struct, frozen=True):
+class GossipEnvelope(msgspec.Struct, frozen=True):
     """Adds and removes the layers, as configured for this node.
 
     The two switches turn on encryption in a running pool. First all nodes get keys with both

@@ -21,7 +21,7 @@ from typing import Any, TypeAlias
 
 from registry.errors import RemoteProtocolError
 from registry.membership.fields import Incomplete, ValueReader
-from registry.membership.swim.packets import Envelope
+from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.wire import (
     STREAM_BYTES_MAX,
     MessageType,
@@ -115,7 +115,7 @@ class NoReply(RemoteProtocolError):
 StreamResult: TypeAlias = StreamMessage | RemoteProtocolError
 
 
-def read_stream(envelope: Envelope, data: bytes | None) -> StreamResult:
+def read_stream(envelope: GossipEnvelope, data: bytes | None) -> StreamResult:
     """Decode `data`, which is b"" if no message came and None if the stream failed."""
     if data is None:
         return NoReply("no connection, or no answer in time")

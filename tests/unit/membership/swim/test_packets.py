@@ -8,7 +8,7 @@ import pytest
 from registry.errors import RemoteProtocolError
 from registry.membership.swim import packets
 from registry.membership.swim.crypto import Keyring
-from registry.membership.swim.packets import Envelope, OuterLayerError
+from registry.membership.swim.packets import GossipEnvelope, OuterLayerError
 from registry.membership.swim.wire import ErrorReply, Nack, decode_stream_message, encode
 
 KEY, OTHER_KEY = bytes(16), bytes(32)
@@ -16,11 +16,11 @@ NACK = encode(Nack(7))
 LONG = b"\x08" + b"gossip " * 50
 
 
-def envelope(key: bytes | None = None, **switches: bool) -> Envelope:
-    return Envelope(keyring=Keyring([key]) if key is not None else None, **switches)
+def envelope(key: bytes | None = None, **switches: bool) -> GossipEnvelope:
+    return GossipEnvelope(keyring=Keyring([key]) if key is not None else None, **switches)
 
 
-def opened(data: bytes, by: Envelope | None = None) -> list[bytes]:
+def opened(data: bytes, by: GossipEnvelope | None = None) -> list[bytes]:
     return list((by or envelope()).open_packet(data))
 
 
@@ -139,7 +139,7 @@ def test_a_checksum_inside_a_compound_is_not_removed() -> None:
     ],
 )
 def test_which_encryption_settings_understand_each_other(
-    sender: Envelope, receiver: Envelope, arrives: bool
+    sender: GossipEnvelope, receiver: GossipEnvelope, arrives: bool
 ) -> None:
     packet = sender.seal_packet([NACK], with_crc=True)
     stream = sender.seal_stream(NACK)
@@ -170,7 +170,9 @@ def test_which_encryption_settings_understand_each_other(
         ),
     ],
 )
-def test_the_reply_to_a_refused_stream_says_why(data: bytes, receiver: Envelope, text: str) -> None:
+def test_the_reply_to_a_refused_stream_says_why(
+    data: bytes, receiver: GossipEnvelope, text: str
+) -> None:
     with pytest.raises(OuterLayerError, match=text):
         receiver.open_stream(data)
     told = decode_stream_message(

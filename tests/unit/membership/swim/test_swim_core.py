@@ -24,7 +24,7 @@ from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.exchange import interval_scale, validate_versions
-from registry.membership.swim.packets import Envelope
+from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.wire import (
     Ack,
     Alive,
@@ -135,7 +135,7 @@ def test_no_packet_makes_the_core_raise(datagrams: list[bytes], is_encrypted: bo
         core.receive_packet(data, SOMEBODY, now_ms)
     core.advance(10_000)
     for packet in sent(core.take_output()):
-        reader = Envelope(keyring=Keyring([KEY]) if is_encrypted else None)
+        reader = GossipEnvelope(keyring=Keyring([KEY]) if is_encrypted else None)
         for message in reader.open_packet(packet.data):
             decode_packet_message(message)
 
@@ -295,7 +295,7 @@ def test_serf_messages_follow_news_about_nodes_in_a_packet() -> None:
     delegate.outgoing = [b"hello"]
     core.receive_packet(encode(Ping(1, "me")), SOMEBODY, 1)
     (packet,) = sent(core.take_output())
-    kinds = [message[0] for message in Envelope().open_packet(packet.data)]
+    kinds = [message[0] for message in GossipEnvelope().open_packet(packet.data)]
     assert kinds == [MessageType.ACK, MessageType.ALIVE, MessageType.USER]
 
 
@@ -337,7 +337,7 @@ def test_more_messages_than_a_compound_holds_go_in_several_packets() -> None:
     core, delegate = started(msgspec.structs.replace(QUIET, packet_bytes_max=9000))
     delegate.outgoing = [b"x"] * 300
     core.receive_packet(encode(Ping(1, "me")), SOMEBODY, 1)
-    counts = [len(list(Envelope().open_packet(p.data))) for p in sent(core.take_output())]
+    counts = [len(list(GossipEnvelope().open_packet(p.data))) for p in sent(core.take_output())]
     assert counts == [127, 127, 48]
 
 
@@ -345,7 +345,7 @@ def test_user_messages_are_sent_by_packet_and_also_received_by_stream() -> None:
     core, delegate = started()
     core.send_user(SOMEBODY, b"hello")
     assert core.take_output() == [SendPacket(SOMEBODY, encode_user(b"hello"))]
-    data = Envelope().seal_stream(encode_user_stream(b"hello"))
+    data = GossipEnvelope().seal_stream(encode_user_stream(b"hello"))
     assert receive_stream_request(core, data, 1) is None
     assert delegate.received == [b"hello"]
 
@@ -372,11 +372,11 @@ def test_a_stream_with_the_wrong_encryption_gets_an_error_reply(
     ours: bytes | None, theirs: bytes | None
 ) -> None:
     core, _ = started(key=ours)
-    peer = Envelope(keyring=Keyring([theirs]) if theirs is not None else None)
+    peer = GossipEnvelope(keyring=Keyring([theirs]) if theirs is not None else None)
     data = peer.seal_stream(encode(Ping(7, "me")))
     reply = receive_stream_request(core, data, 1)
     assert reply is not None
-    reader = Envelope(keyring=Keyring([ours]) if ours is not None else None)
+    reader = GossipEnvelope(keyring=Keyring([ours]) if ours is not None else None)
     assert isinstance(decode_stream_message(reader.open_stream(reply)), ErrorReply)
 
 
@@ -591,7 +591,7 @@ def pinged(outputs: list[SwimOutput]) -> list[str]:
     return [
         message.node
         for packet in sent(outputs)
-        for part in Envelope().open_packet(packet.data)
+        for part in GossipEnvelope().open_packet(packet.data)
         if isinstance(message := decode_packet_message(part), Ping)
     ]
 
@@ -605,7 +605,7 @@ def run_answered(core: SwimCore, until_ms: int) -> list[SwimOutput]:
             seen.append(output)
             if not isinstance(output, SendPacket):
                 continue
-            for part in Envelope().open_packet(output.data):
+            for part in GossipEnvelope().open_packet(output.data):
                 message = decode_packet_message(part)
                 if isinstance(message, Ping):
                     core.receive_packet(encode(Ack(message.seq_no, b"")), output.address, at_ms)
@@ -640,7 +640,7 @@ def test_a_suspect_of_a_large_pool_is_challenged_by_eight_at_once() -> None:
         if pinged(outputs) == ["n0"]:
             challengers.append(name)
             (packet,) = sent(outputs)
-            (_, accusation) = map(decode_packet_message, Envelope().open_packet(packet.data))
+            (_, accusation) = map(decode_packet_message, GossipEnvelope().open_packet(packet.data))
             assert accusation == Suspect(1, "n0", name), "so that it can contradict"
         else:
             assert pinged(outputs) == []
@@ -668,7 +668,7 @@ def test_a_challenger_pings_twice_and_then_accuses() -> None:
         for packet in sent(core.take_output()):
             accused |= {
                 message.accuser
-                for part in Envelope().open_packet(packet.data)
+                for part in GossipEnvelope().open_packet(packet.data)
                 if isinstance(message := decode_packet_message(part), Suspect)
             }
     assert len(accused) >= 8

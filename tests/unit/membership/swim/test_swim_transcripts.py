@@ -39,7 +39,7 @@ from registry.membership.interfaces import (
 )
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.core import SwimCore
-from registry.membership.swim.packets import Envelope
+from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.wire import (
     Ack,
     Alive,
@@ -80,7 +80,7 @@ class SwimTranscript:
     """Runs commands. Their output is all that the core sent, returned and reported."""
 
     def __init__(self) -> None:
-        self._envelope = Envelope(compresses=False)
+        self._envelope = GossipEnvelope(compresses=False)
         self._start()
 
     def __call__(self, command: list[str]) -> list[str]:

@@ -13,7 +13,7 @@ from registry.errors import RemoteProtocolError
 from registry.membership.addresses import pack_ip
 from registry.membership.swim import packets
 from registry.membership.swim.crypto import Keyring
-from registry.membership.swim.packets import Envelope
+from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.stream_reading import StreamBuffer
 from registry.membership.swim.wire import (
     Ack,
@@ -55,8 +55,10 @@ def name_of(vector: dict[str, Any]) -> str:
     return str(vector["name"])
 
 
-def envelope_for(vector: dict[str, Any]) -> Envelope:
-    return Envelope(keyring=Keyring([bytes.fromhex(vector["key"])]) if "key" in vector else None)
+def envelope_for(vector: dict[str, Any]) -> GossipEnvelope:
+    return GossipEnvelope(
+        keyring=Keyring([bytes.fromhex(vector["key"])]) if "key" in vector else None
+    )
 
 
 def test_the_recordings_are_there() -> None:
@@ -124,12 +126,12 @@ def test_a_damaged_copy_is_rejected(vector: dict[str, Any]) -> None:
 @pytest.mark.parametrize("vector", [v for v in VECTORS if "key" in v], ids=name_of)
 def test_another_key_does_not_decrypt_a_recording(vector: dict[str, Any]) -> None:
     raw = bytes.fromhex(vector["hex"])
-    envelope = Envelope(keyring=Keyring([bytes(32)]))
+    envelope = GossipEnvelope(keyring=Keyring([bytes(32)]))
     with pytest.raises(RemoteProtocolError, match="no installed key"):
         opened(envelope, vector, raw)
 
 
-def opened(envelope: Envelope, vector: dict[str, Any], raw: bytes) -> list[bytes]:
+def opened(envelope: GossipEnvelope, vector: dict[str, Any], raw: bytes) -> list[bytes]:
     is_packet = vector["transport"] == "udp"
     return list(envelope.open_packet(raw)) if is_packet else [envelope.open_stream(raw)]
 
