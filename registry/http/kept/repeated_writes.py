@@ -20,8 +20,9 @@ from registry.state.base import Command
 from registry.state.kv import KvSet
 
 #: The key; the headers before the length; the length; the rest of the head; the value.
+#: Only the first length is tried: a head with many of them would take quadratic time.
 _SPLIT: Final = re.compile(
-    rb"PUT /v1/kv/(%b) (HTTP/1\.1\r\n(?:[^\r\n]++\r\n)*?[Cc]ontent-[Ll]ength: )(\d{1,4})"
+    rb"PUT /v1/kv/(%b) (HTTP/1\.1\r\n(?>(?:[^\r\n]++\r\n)*?[Cc]ontent-[Ll]ength: ))(\d{1,4})"
     rb"(\r\n(?:[^\r\n]++\r\n)*+\r\n)(.*)" % PLAIN_KEY,
     re.DOTALL,
 ).fullmatch

@@ -19,6 +19,7 @@ from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
 from registry.http.api import ApiResponse
+from registry.http.kept.repeated_writes import _SPLIT
 from registry.http.kept.table import PACKETS_MAX, AnswerTable
 from registry.http.kept.watchers import WOKEN_AT_ONCE, WatcherGroups
 from registry.http.server import HttpServer
@@ -192,6 +193,13 @@ async def test_repeated_writes_equal_parsed_ones(single: Server) -> None:
             ]
             assert found == expected, (f"{SEED=}", packet)
     assert repeated > 5
+
+
+def test_only_the_first_length_of_a_write_is_tried() -> None:
+    """Trying each one took a millisecond for a hostile packet of 2 KiB."""
+    packet = put("a", b"1")
+    assert _SPLIT(packet)
+    assert not _SPLIT(packet.replace(b"Host:", b"Content-Length:"))
 
 
 async def test_a_repeated_write_is_one_whole_request(single: Server) -> None:
