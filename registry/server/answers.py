@@ -103,7 +103,7 @@ async def peers(server: Server, call: calls.PeersCall) -> PeersAnswer:
     leads = call.confirmed and await _confirm_leadership(server)
     return peers_answer(
         driver,
-        server.server_members(),
+        server.known_servers(),
         node=server.settings.facts.node_name,
         run_id=server.bootstrap.run_id,
         founders=server.bootstrap.founders,

@@ -149,7 +149,7 @@ class Server:
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is kept until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
-        self._names: dict[str, str] | None = None
+        self._servers: list[ServerMember] | None = None
         self.pool: MemberPool = LonePool(settings.facts.as_member())
         self.duties = LeaderDuties(self)
         self.bootstrap = Bootstrap(
@@ -243,7 +243,7 @@ class Server:
             self.other_gates.member_changed(member)
 
     def _members_changed(self) -> None:
-        self._level_found = self._names = None
+        self._level_found = self._servers = None
         self.bootstrap.members_changed()
         self.readmission.members_changed()
 
@@ -251,12 +251,18 @@ class Server:
         """The servers of this datacenter, as the gossip pool knows them."""
         return servers_of(self.pool.members(), self.settings.facts.datacenter)
 
+    def known_servers(self) -> Sequence[ServerMember]:
+        """Like `server_members`, but kept: any caller may ask, and pools are large."""
+        if self._servers is None:
+            self._servers = self.server_members()
+        return self._servers
+
     def server_names(self) -> Mapping[str, str]:
-        """The names of the servers by id. Kept, because any caller may ask, and pools are large."""
-        if self._names is None:
-            self._names = {member.id: member.name for member in self.server_members()}
-            self._names[self.settings.facts.node_id] = self.settings.facts.node_name
-        return self._names
+        """The names of the servers by id."""
+        facts = self.settings.facts
+        return {each.id: each.name for each in self.known_servers()} | {
+            facts.node_id: facts.node_name
+        }
 
     async def ask_at(self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address."""

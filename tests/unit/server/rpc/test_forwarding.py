@@ -500,4 +500,5 @@ async def test_the_members_are_read_once_for_many_questions_about_the_leader() -
                 server.member_changed(server.settings.facts.as_member())
                 for _ in range(3):
                     await server.ask(FactsCall())
+                    await server.ask(calls.PeersCall())
                 assert members.call_count == count
