@@ -222,7 +222,7 @@ class _Opening(msgspec.Struct, frozen=True):
 
     def run(self) -> Rdict:
         """Open the database. Raises rocksdict's errors, or ours."""
-        tear = find_tear(log_files(self.directory), self._oldest_live_log)
+        tear = find_tear(log_files(self.directory), self._oldest_live_log, self._last_in_tables)
         if tear is not None:
             self._cut(tear)
         try:
@@ -261,14 +261,27 @@ class _Opening(msgspec.Struct, frozen=True):
             lambda database: database.property_int_value("rocksdb.min-log-number-to-keep") or 0
         )
 
+    def _last_in_tables(self) -> int:
+        """The last sequence number without any log: RocksDB gets an empty directory for them."""
+        from tempfile import TemporaryDirectory  # late: only needed after a crash
+
+        recovery = DBRecoveryMode.point_in_time()
+        with (
+            TemporaryDirectory(dir=None if self.read_only else self.directory) as empty,
+            closing(self._opened(recovery, read_only=True, logs=empty)) as database,
+        ):
+            return database.latest_sequence_number()
+
     def _inspect(self, look: Callable[[Rdict], int]) -> int:
         """Return `look(database)` for the directory opened read-only in *point in time* mode."""
         with closing(self._opened(DBRecoveryMode.point_in_time(), read_only=True)) as database:
             return look(database)
 
-    def _opened(self, recovery: DBRecoveryMode, *, read_only: bool) -> Rdict:
+    def _opened(self, recovery: DBRecoveryMode, *, read_only: bool, logs: str = "") -> Rdict:
         access = AccessType.read_only(False) if read_only else AccessType.read_write()
         options = _options(recovery, self.cache)
+        if logs:
+            options.set_wal_dir(logs)
         # Unless the column family is named, rocksdict reopens it with the options of the last run
         # and a cache of 8 MiB.
         return Rdict(str(self.directory), options, {"default": options}, access_type=access)

@@ -169,11 +169,14 @@ def pad_log(directory: Path) -> None:
             os.close(file)
 
 
-def find_tear(logs: Sequence[Path], oldest_live: Callable[[], int]) -> Tear | None:
+def find_tear(
+    logs: Sequence[Path], oldest_live: Callable[[], int], in_tables: Callable[[], int]
+) -> Tear | None:
     """The first position after which the logs are invalid; None if they are complete.
 
     `oldest_live` returns the number of the first log that is still needed. It is called only if a
-    log other than the last one looks damaged, because that may be an old leftover.
+    log other than the last one looks damaged, because that may be an old leftover. `in_tables`
+    returns the last sequence number in the tables. It shows whether an empty log has lost batches.
     """
     contents = [read_log(path.read_bytes()) for path in logs]
     reached: int | None = None
@@ -181,6 +184,8 @@ def find_tear(logs: Sequence[Path], oldest_live: Callable[[], int]) -> Tear | No
         if content.next is not None:
             reached = content.next - 1
         following = next((each.first for each in contents[position + 1 :] if each.first), None)
+        if reached is None and following is not None and log_number(path) >= oldest_live():
+            reached = min(in_tables(), following - 1)
         gap = following is not None and reached is not None and following != reached + 1
         if content.whole and not gap:
             continue

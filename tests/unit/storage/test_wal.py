@@ -171,7 +171,7 @@ def test_gap_between_two_logs_ends_the_replay(two_logs: Path, tail: bytes) -> No
     raw = first.read_bytes()
     # Remove two batches, and add the remains of a lost page.
     first.write_bytes(raw[: len(raw) - 2 * batch_bytes(raw)] + tail)
-    assert find_tear(log_files(two_logs), lambda: 0) is not None
+    assert find_tear(log_files(two_logs), lambda: 0, lambda: 0) is not None
     keys = content(two_logs)
     assert keys == [b"%06d" % number for number in range(len(keys))]
     assert 0 < len(keys) < everything
@@ -189,6 +189,39 @@ def test_gap_in_the_synced_logs_is_refused(two_logs: Path) -> None:
     with pytest.raises(Corrupt, match="was synced up to"):
         RocksStore.open(two_logs)
     assert {path.name for path in log_files(two_logs)} <= set(before)
+
+
+@pytest.mark.parametrize("rest", [b"", bytes(30), b"torn"], ids=["end", "zeros", "torn"])
+@pytest.mark.parametrize("is_synced", [False, True])
+def test_oldest_log_without_any_record_is_a_gap(
+    two_logs: Path, rest: bytes, is_synced: bool
+) -> None:
+    with contextlib.closing(SyncedFile(two_logs)) as synced:
+        synced.note(5 if is_synced else 0)
+    first, second = log_files(two_logs)
+    first.write_bytes(rest)
+    if is_synced:
+        with pytest.raises(Corrupt, match="was synced up to"):
+            RocksStore.open(two_logs)
+    else:
+        assert content(two_logs) == []
+    assert second.exists() == is_synced
+
+
+def test_empty_log_between_the_tables_and_the_next_log_is_no_gap(tmp_path: Path) -> None:
+    live, copy = tmp_path / "live", tmp_path / "copy"
+    with contextlib.closing(RocksStore.open(live)) as store:
+        put(store, (b"a", b"v"))
+        store._database.flush()
+        put(store, (b"b", b"v"))
+        store.sync()
+        shutil.copytree(live, copy, copy_function=copy_if_there)
+    *old, newest = log_files(copy)
+    for path in old:
+        path.unlink()
+    newest.rename(copy / "000099.log")
+    newest.touch()
+    assert content(copy) == [b"a", b"b"]
 
 
 def copy_if_there(source: str, target: str) -> None:
