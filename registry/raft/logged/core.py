@@ -61,8 +61,12 @@ class LoggedConsensus(RaftCore):
 
     @property
     def takes_entries(self) -> bool:
-        """Whether further entries may be read. A slow disk must not let them fill the memory."""
-        is_busy = self._log.last_index - self._log.applied_index > BATCH_ENTRIES
+        """Whether further entries may be read. A slow disk must not let them fill the memory.
+
+        A leader finds only its own entries, and must read to confirm reads and lost answers.
+        """
+        unapplied = self._log.last_index - self._log.applied_index
+        is_busy = self.holder is None and unapplied > BATCH_ENTRIES
         return not (is_busy or self.is_sealed or self._replica.disk_is_stuck)
 
     @property

@@ -10,12 +10,15 @@ from registry.raft.membership import (
     ChangePending,
     ChangeRejected,
     ConfigChange,
+    Promote,
     Seal,
     encode_configuration,
     next_configuration,
     sealed_configuration,
+    voter_ids,
 )
 from registry.raft.messages import (
+    Configuration,
     Entry,
     EntryKind,
     HeartbeatReply,
@@ -24,6 +27,7 @@ from registry.raft.messages import (
     TimeoutNow,
 )
 from registry.raft.progress import Inflight, Progress
+from registry.raft.quorum import majority
 from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
 from registry.raft.transfer import TransferInProgress, best_target
@@ -62,14 +66,18 @@ class ClaimHolder:
 
     def propose(self, data: Sequence[bytes], kind: EntryKind) -> list[tuple[int, int]]:
         """Like `Leader.propose`. The driver limits the number and the size of the proposals."""
-        if self._successor or self._is_sealing:
-            raise TransferInProgress(self._successor)
+        self._validate_accepting()
         term, first = self._replica.term, self._next_index
         self.uncommitted += [Entry(at, term, kind, item) for at, item in enumerate(data, first)]
         return [(term, at) for at in range(first, first + len(data))]
 
+    def _validate_accepting(self) -> None:
+        if self._successor or self._is_sealing:
+            raise TransferInProgress(self._successor)
+
     def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
         """Like `Leader.propose_configuration`, but the change is in force only once committed."""
+        self._validate_accepting()
         replica = self._replica
         if self._change_index > replica.log.last_index:
             raise ChangePending("another membership change is not committed yet; retry")
@@ -80,10 +88,28 @@ class ClaimHolder:
             following = next_configuration(replica.configuration, change)
         if following is replica.configuration:
             return self.propose([b""], EntryKind.BARRIER)[0]
+        self._validate_change(change, following)
         data = encode_configuration(following)
         term, self._change_index = self.propose([data], EntryKind.CONFIGURATION)[0]
         self._is_sealing = isinstance(change, Seal)
         return term, self._change_index
+
+    def _validate_change(self, change: ConfigChange | Seal, following: Configuration) -> None:
+        """Raise `ChangeRejected` if no server might be able to lead after the change."""
+        replica, voters = self._replica, voter_ids(following)
+        if (
+            isinstance(change, Promote)
+            and self.peers[change.id].match < replica.log.first_index - 1
+        ):
+            raise ChangeRejected(f"{change.id} has not confirmed yet that it has the state; retry")
+        since = replica.now - replica.config.election_ticks
+        reachable = sum(each == replica.id or self.peers[each].heard_at > since for each in voters)
+        needed = 1 if following.segment.engine else majority(len(voters))
+        if reachable < needed and (isinstance(change, Seal) or not change.force):
+            raise ChangeRejected(
+                f"only {reachable} of the {len(voters)} voters could be reached after this change; "
+                "bring servers back first"
+            )
 
     def next_batch(self) -> list[Entry]:
         """The entries of the next append: up to `max_append_bytes`, but at least one."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 
 import msgspec
 
@@ -20,6 +21,10 @@ NEVER_MS = 1 << 53
 
 #: Different reasons that are logged during one outage of an engine.
 _REASONS_MAX = 8
+
+#: After the end of an outage, its reasons are not logged again for this time. One kind of call may
+#: fail several times a second while another kind succeeds.
+_QUIET_S = 10.0
 
 
 class FollowerView(msgspec.Struct, frozen=True):
@@ -57,19 +62,23 @@ class EngineHealth:
         self.problem = ""  # why the last call failed; "" if it succeeded
         self.failures = 0
         self._logged: set[str] = set()
+        self._ended_at_s: float | None = None  # set if the last line said that the outage is over
 
     def failed(self, error: EngineUnavailable) -> None:
         self.problem = error.reason
         self.failures += 1
+        if self._ended_at_s is not None and time.monotonic() >= self._ended_at_s + _QUIET_S:
+            self._logged.clear()
         if error.reason not in self._logged and len(self._logged) < _REASONS_MAX:
             self._logged.add(error.reason)
+            self._ended_at_s = None
             logger.warning("%s", error)
 
     def succeeded(self) -> None:
-        if self.problem:
+        if self.problem and self._ended_at_s is None:
             logger.info("the log engine is available again")
-            self.problem = ""
-            self._logged.clear()
+            self._ended_at_s = time.monotonic()
+        self.problem = ""
 
 
 def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, FollowerView]:
