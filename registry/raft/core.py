@@ -432,7 +432,7 @@ class RaftCore:
         """End all leases: more time has passed than was counted in ticks (R-37)."""
         if self._leader is not None:
             self._leader.clock_jumped()
-        elif self._role is RaftRole.CANDIDATE and len(self._replica.voters) > 1:
+        elif self._role is RaftRole.CANDIDATE and self._replica.voters != (self.id,):
             # `take_part` relies on the end of each campaign after 2 T.
             self._become_follower(self.term, "", "clock-jumped")
 
@@ -744,14 +744,7 @@ class RaftCore:
         """Send our higher term to an old leader, so that it steps down. Otherwise a server whose
         term ran ahead could neither follow that leader nor replace it, because of pre-vote and
         stickiness (R-18)."""
-        self._replica.promise(
-            HeartbeatReply(
-                sender=self.id,
-                receiver=receiver,
-                term=self.term,
-                cluster_id=self.config.cluster_id,
-            )
-        )
+        self._replica.promise(HeartbeatReply(**self._replica.envelope(receiver)))
 
     def _on_append_request(self, request: AppendRequest) -> None:
         if not is_well_formed(request):
@@ -765,7 +758,8 @@ class RaftCore:
 
     def _on_snapshot_chunk(self, chunk: SnapshotChunk) -> None:
         # The driver handles the data. To the core, a chunk only shows that the leader is alive.
-        self._accept_leader(chunk)
+        if chunk.term != self.config.segment.first_term:  # otherwise a candidate has sent it
+            self._accept_leader(chunk)
 
     # -- answers to a leader -----------------------------------------------------------------
 

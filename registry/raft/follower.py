@@ -83,10 +83,7 @@ def _refuse(replica: Replica, request: AppendRequest) -> None:
     hint = log.last_index_with_term_up_to(request.prev_term, request.prev_index - 1)
     replica.promise(
         AppendReply(
-            sender=replica.id,
-            receiver=request.sender,
-            term=replica.term,
-            cluster_id=replica.config.cluster_id,
+            **replica.envelope(request.sender),
             success=False,
             rejected_prev=request.prev_index,
             last_index=log.last_index,

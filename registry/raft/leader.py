@@ -547,12 +547,4 @@ class Leader:
         self._send_timeout_now(target)
 
     def _send_timeout_now(self, target: str) -> None:
-        replica = self._replica
-        replica.send(
-            TimeoutNow(
-                sender=replica.id,
-                receiver=target,
-                term=replica.term,
-                cluster_id=replica.config.cluster_id,
-            )
-        )
+        self._replica.send(TimeoutNow(**self._replica.envelope(target)))

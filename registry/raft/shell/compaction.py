@@ -99,10 +99,11 @@ class Compaction:
         if self._sent is not None:
             self._sent.observe(message)
 
-    def send_snapshots(self, peers: Sequence[str]) -> None:
-        """Start snapshot transfers to `peers`, which need entries that the log no longer has."""
+    def send_snapshots(self, peers: Sequence[str], role: RaftRole = RaftRole.LEADER) -> None:
+        """Start snapshot transfers to `peers`, which need entries that the log no longer has.
+        Does nothing unless this server has the `role`."""
         core = self._core()
-        if self._tasks is None or core.role is not RaftRole.LEADER:
+        if self._tasks is None or core.role is not role:
             return
         if self._sent is None or self._sent.leadership.is_over:
             self.leadership_lost()

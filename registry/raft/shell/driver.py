@@ -12,7 +12,8 @@ explains why the state needs no sync of its own (R-7). `compaction` cuts the log
 snapshots, and `startup` creates the core.
 
 On a log engine the core is a `LoggedConsensus` (`registry.raft.logged`), which has the same inputs
-and the same `Ready`. A migration replaces the core between two steps.
+and the same `Ready`. A migration replaces the core between two steps. `segments` runs the calls to
+the engine.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import math
 import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -48,21 +49,18 @@ from registry.raft.shell.inbox import Inbox, Ticks
 from registry.raft.shell.parts import Machine, OpenLog, ShellParts, Transport, open_no_log
 from registry.raft.shell.reports import (
     NEVER_MS,
-    EngineHealth,
     FollowerView,
     follower_views,
     statistics_block,
 )
 from registry.raft.shell.requests import Proposals, Waiters, WaitingReads, fail
+from registry.raft.shell.segments import SegmentWork
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import FileSnapshots, MemorySnapshots
 from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.strays import StrayMessages
 from registry.storage.store import Store
 from registry.tasks import task_group
-
-if TYPE_CHECKING:
-    from registry.raft.logged.calls import EngineCalls
 
 logger = logging.getLogger("registry.raft")
 
@@ -135,8 +133,8 @@ class RaftDriver:
         self._proposals = Proposals(settings, self._inbox.wake)
         self._reads = WaitingReads()
         self._strays = StrayMessages(parts, self._compaction, self._clock)
-        self.engine_health = EngineHealth()
-        self._engine: tuple[EngineCalls, asyncio.Task[None]] | None = None
+        self._segments = SegmentWork(parts, self._inbox)
+        self.engine_health = self._segments.health
         self._is_running = False
         #: False also while a new cluster waits for its engine: Raft's leader is not shown then.
         self._is_serving = False
@@ -175,11 +173,11 @@ class RaftDriver:
 
     def _begin(self, tasks: asyncio.TaskGroup) -> None:
         self._is_running = True
-        self._is_serving = not self._is_founding
+        self._is_serving = not self._segments.is_founding
         self._tasks = tasks
         self._commit.begin()
         self._compaction.begin(tasks)
-        self._follow_engine()
+        self._segments.begin(tasks, self._core)
         if voter_ids(self.configuration) == (self.server_id,):
             # No other server can lead, so there is no reason to wait for the timeout.
             self._core.campaign()
@@ -218,7 +216,9 @@ class RaftDriver:
         for request in self._inbox.take_requests():
             request()
         core = self._core
-        self._proposals.append_to(core, is_syncing=not (self._engine or self._commit.is_idle))
+        self._proposals.append_to(
+            core, is_syncing=not (self._segments.calls or self._commit.is_idle)
+        )
         self._reads.begin(core)
         entries = 0
         while core.has_ready():
@@ -230,8 +230,8 @@ class RaftDriver:
             self._execute(ready)
         if core.is_sealed:
             self._cut_at_seal()
-        if self._engine is not None:
-            self._engine[0].stepped()
+        if self._segments.calls is not None:
+            self._segments.calls.stepped()
         self._publish_configuration()
         self._ticks.sleep(self._core.ticks_to_work())
         self._forget_times()  # a callback may have asked in the middle of the step
@@ -311,10 +311,10 @@ class RaftDriver:
             change.leader_id or "unknown",
         )
         # The leader's other tasks stop before any request learns that leadership is lost (R-68).
-        if not self._is_founding:
+        if not self._segments.is_founding:
             self.on_role_change(change)
         elif change.role is RaftRole.LEADER:
-            self._found_on_engine()
+            self._segments.found(self._core, self.change_configuration)
         self._leader_changed.resolve()
         if change.role is not RaftRole.LEADER:
             lost = "leadership was lost before the command was committed"
@@ -327,25 +327,12 @@ class RaftDriver:
         configuration = self._core.configuration
         if configuration is not self._published_configuration:
             self._published_configuration = configuration
-            self._is_serving = not self._is_founding
+            self._is_serving = not self._segments.is_founding
             self._transport.set_peers(configuration)
             self.on_configuration(configuration)
             self._configuration_changed.resolve()
 
     # -- segments ----------------------------------------------------------------------------
-
-    @property
-    def _is_founding(self) -> bool:
-        """Whether this is a new cluster that has not reached the engine of its first entry yet."""
-        log = self._log
-        return not log.segment.number and bool(log.configuration_at(1).segment.engine)
-
-    def _found_on_engine(self) -> None:
-        from registry.raft.logged.migration import found_on_engine
-
-        assert self._tasks is not None, "the loop is running"
-        seal = self.change_configuration
-        self._tasks.create_task(found_on_engine(self._parts, self._core, self.engine_health, seal))
 
     def _cut_at_seal(self) -> None:
         """Enter the next segment, once the seal is applied and the old core's writes are done."""
@@ -367,60 +354,35 @@ class RaftDriver:
 
     def _enter_segment(self) -> None:
         core = self._core = self._startup.successor(self._core)
-        self.engine_health.succeeded()
+        self._segments.enter(core)
         reason = f"the log continues on {core.config.segment.engine or 'raft'}"
         self._change_role(RoleChange(RaftRole.FOLLOWER, core.term, "", reason))
         self._published_configuration = None
         self._publish_configuration()
-        self._follow_engine()
         for server in core.configuration.servers:
             if server.id != self.server_id:
                 self._strays.announce(core, server.id)
         for message in self._strays.take_early():
             self._inbox.receive(message)
 
-    def _follow_engine(self) -> None:
-        """Start the calls to the engine of this segment, and end those of the segment before."""
-        if self._engine is not None:
-            self._engine[1].cancel()
-            self._engine = None
-        if self._log.segment.name:
-            from registry.raft.logged.calls import EngineCalls
-            from registry.raft.logged.core import LoggedConsensus
-
-            assert isinstance(self._core, LoggedConsensus)
-            assert self._tasks is not None, "the loop is running"
-            calls = EngineCalls(self._core, self._parts, self._inbox, self.engine_health)
-            self._engine = calls, self._tasks.create_task(calls.run(), name="log-engine")
-
     def reopen_log(self) -> None:
         """Connect to the log engine anew, because its settings or certificates may have changed."""
-        if self._engine is not None:
-            self._engine[0].reloaded.set()
+        if self._segments.calls is not None:
+            self._segments.calls.reloaded.set()
 
     async def prepare_seal(self, engine: str) -> Seal:
         """Create a log in this engine ("": Raft), and return the change that moves the cluster
         there, for `change_configuration`. Raises `EngineUnavailable`."""
-        from registry.raft.logged.migration import create_log
-
-        if not engine:
-            return Seal(based_on=self.configuration.index)
-        return await create_log(self._parts, self._core, engine)
+        return await self._segments.prepare_seal(self._core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
         """Raise `EngineUnavailable` unless this server can read the log that the seal names."""
-        from registry.raft.logged.migration import validate_log
-
-        if seal.engine:
-            await validate_log(self._parts, seal)
+        await self._segments.validate_seal(seal)
 
     @property
     def outage(self) -> str:
         """Why the log engine keeps this server from writing, for any client; "" if it does not."""
-        if self._is_founding or self.engine_health.problem:
-            engine = self._log.segment.engine or self.configuration.segment.engine
-            return f"the log engine {engine} is unavailable"
-        return ""
+        return self._segments.outage
 
     # -- requests ----------------------------------------------------------------------------
 

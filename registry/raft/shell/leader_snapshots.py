@@ -39,18 +39,21 @@ class Leadership:
 
     Work that a leader starts keeps its `Leadership` and stops once that is over. So it never acts
     in a later term, in which another server may lead.
+
+    A pre-candidate also sends snapshots, to voters that missed a seal. It uses the first term of
+    its segment, in which no server leads.
     """
 
-    __slots__ = ("_core", "term")
+    __slots__ = ("_began_as", "_core", "term")
 
     def __init__(self, core: RaftCore) -> None:
-        assert core.role is RaftRole.LEADER, "only a leader starts such work"
         self._core = core
-        self.term = core.term
+        self._began_as = core.role, core.term
+        self.term = core.term if core.role is RaftRole.LEADER else core.config.segment.first_term
 
     @property
     def is_over(self) -> bool:
-        return self._core.role is not RaftRole.LEADER or self._core.term != self.term
+        return (self._core.role, self._core.term) != self._began_as
 
 
 class LeaderSnapshots:

@@ -11,6 +11,7 @@ See `registry/raft/logged/DESIGN.md`.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 
@@ -24,12 +25,19 @@ from registry.raft.messages import (
     HeartbeatRequest,
     Sealed,
     SnapshotChunk,
+    VoteReply,
+    VoteRequest,
 )
+from registry.raft.ready import RaftRole
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.parts import ShellParts
 
 #: Enough for an election and the first appends. A lost message only costs time.
 _KEPT_MAX = 16
+
+#: Election timeouts without a chunk before the next candidate is asked for a snapshot. Two
+#: transfers at a time would discard each other's chunks.
+_CANDIDATE_TIMEOUTS = 4
 
 
 class StrayMessages:
@@ -41,6 +49,7 @@ class StrayMessages:
         self._parts, self._compaction, self._clock = parts, compaction, clock
         self._early: deque[AnyMessage] = deque(maxlen=_KEPT_MAX)
         self._asks_from_s = 0.0
+        self._transfer_at_s = -math.inf  # of the last chunk, or the last request to a candidate
 
     def handle(self, message: AnyMessage, core: RaftCore) -> None:
         if not core.accepts(message):
@@ -48,9 +57,17 @@ class StrayMessages:
         if message.term < core.config.segment.first_term:
             self._compaction.observe(message)
             self.announce(core, message.sender)
+            # After a manual recovery there is no seal, and each survivor keeps its own data.
+            if (
+                isinstance(message, VoteReply)
+                and not message.term
+                and core.config.segment.seal.index
+            ):
+                self._compaction.send_snapshots([message.sender], RaftRole.PRE_CANDIDATE)
         elif isinstance(message, Sealed):
             core.commit_seal(message.seal)
         elif isinstance(message, SnapshotChunk):
+            self._transfer_at_s = self._clock()
             self._compaction.receiving.accept(message)
         else:
             self._keep(message, core)
@@ -75,6 +92,15 @@ class StrayMessages:
         self._early.append(message)
         if self._clock() >= self._asks_from_s and message.term >= core.term:
             self._answer_as_blank(message, _envelope(core, message.sender, message.term))
+            if isinstance(message, VoteRequest):
+                self._ask_candidate(message.sender, core)
+
+    def _ask_candidate(self, peer: str, core: RaftCore) -> None:
+        """Ask for a snapshot, by a refusal in term 0: there may be no leader without our vote."""
+        pause_s = _CANDIDATE_TIMEOUTS * self._parts.settings.election_timeout_ms / 1000
+        if self._clock() >= self._transfer_at_s + pause_s:
+            self._transfer_at_s = self._clock()
+            self._parts.transport.send([VoteReply(**_envelope(core, peer, 0), granted=False)])
 
     def _answer_as_blank(self, message: AnyMessage, envelope: Envelope) -> None:
         """The leader's log begins at its seal, so it sends a snapshot to a server without entries.

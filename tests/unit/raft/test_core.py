@@ -104,6 +104,28 @@ def test_same_inputs_give_the_same_outputs() -> None:
     assert len(first) > 100
 
 
+def test_a_paused_candidate_counts_no_old_votes_but_campaigns_again() -> None:
+    """A voter may have been restored meanwhile, and have voted again in that term."""
+    cores = Cores("a", "b", "c", pre_vote=False)
+    cores["a"].campaign()
+    cores.handle()
+    cores.deliver()
+    cores["a"].clock_jumped()
+    cores.settle()
+    assert not cores.leaders
+    cores.run(2 * T, "a")
+    assert cores.leaders == ["a"]
+
+
+@pytest.mark.parametrize("voters", ["a", "abc"], ids=["only-voter", "pre-candidate"])
+def test_a_pause_ends_no_campaign_without_votes_of_others(voters: str) -> None:
+    cores = Cores(*voters)
+    cores["a"].campaign()
+    cores["a"].clock_jumped()
+    cores.settle()
+    assert cores.leaders == ["a"]
+
+
 def test_a_server_in_no_configuration_stays_passive_but_votes() -> None:
     core = core_of()
     core.campaign()

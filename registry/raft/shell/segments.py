@@ -1,0 +1,85 @@
+"""The driver's work with log engines: it starts and ends the calls that belong to each segment.
+
+The imports of `registry.raft.logged` are late, because most clusters never leave Raft.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING
+
+from registry.raft.core import RaftCore
+from registry.raft.membership import Seal
+from registry.raft.shell.inbox import Inbox
+from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.reports import EngineHealth
+
+if TYPE_CHECKING:
+    from registry.raft.logged.calls import EngineCalls
+
+
+class SegmentWork:
+    """Owns at most one task, which founds the cluster on an engine or follows one."""
+
+    def __init__(self, parts: ShellParts, inbox: Inbox) -> None:
+        self._parts, self._inbox = parts, inbox
+        self.health = EngineHealth()
+        self.calls: EngineCalls | None = None  # None under Raft
+        self._tasks: asyncio.TaskGroup | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def is_founding(self) -> bool:
+        """Whether this is a new cluster that has not reached the engine of its first entry yet."""
+        log = self._parts.log
+        return not log.segment.number and bool(log.configuration_at(1).segment.engine)
+
+    @property
+    def outage(self) -> str:
+        if self.is_founding or self.health.problem:
+            log = self._parts.log
+            engine = log.segment.engine or log.configuration.segment.engine
+            return f"the log engine {engine} is unavailable"
+        return ""
+
+    def begin(self, tasks: asyncio.TaskGroup, core: RaftCore) -> None:
+        self._tasks = tasks
+        self.enter(core)
+
+    def enter(self, core: RaftCore) -> None:
+        """End the calls of the segment before, and start those of this core's segment."""
+        self.health.succeeded()
+        self.calls = None
+        if core.config.segment.name:
+            from registry.raft.logged.calls import EngineCalls
+            from registry.raft.logged.core import LoggedConsensus
+
+            assert isinstance(core, LoggedConsensus)
+            self.calls = EngineCalls(core, self._parts, self._inbox, self.health)
+        self._replace_task(self.calls.run() if self.calls else None)
+
+    def found(self, core: RaftCore, append: Callable[[Seal], Awaitable[None]]) -> None:
+        """Start to move a new cluster to its engine. This server has won the Raft election."""
+        from registry.raft.logged.migration import found_on_engine
+
+        self._replace_task(found_on_engine(self._parts, core, self.health, append))
+
+    def _replace_task(self, work: Coroutine[None, None, None] | None) -> None:
+        assert self._tasks is not None, "the loop is running"
+        if self._task is not None:
+            self._task.cancel()
+        self._task = self._tasks.create_task(work, name="log-engine") if work else None
+
+    async def prepare_seal(self, core: RaftCore, engine: str) -> Seal:
+        from registry.raft.logged.migration import create_log
+
+        if not engine:
+            return Seal(based_on=core.configuration.index)
+        return await create_log(self._parts, core, engine)
+
+    async def validate_seal(self, seal: Seal) -> None:
+        from registry.raft.logged.migration import validate_log
+
+        if seal.engine:
+            await validate_log(self._parts, seal)
