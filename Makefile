@@ -8,6 +8,11 @@ RUN_ARGS ?= -dev -ui -enable-script-checks -config-dir=config.d
 PYTEST_ARGS ?= -n 3 --dist loadfile --no-loadscope-reorder
 CAMPAIGN_RUNS ?= 20000
 RANDOM_RUNS ?= 20
+ENGINES ?= postgres etcd
+ENGINE_ROUNDS ?= 30
+
+ALONE_TESTS = tests/cluster tests/browser tests/engines
+CHOSEN_ENGINE_TESTS = $(shell grep -l ClusterOnChosenEngine tests/conformance/*.py tests/cluster/*.py)
 
 # Other unit tests do the same in each run.
 RANDOM_TESTS = $(shell grep -rlE 'support.seeds|from hypothesis' tests/unit --include='test_*.py') \
@@ -26,6 +31,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 	campaign crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
+	engine-campaign engine-conformance-campaign \
 	leak-campaign random-campaign ui-campaign screenshots bench
 
 # Without compiled modules each command and each agent takes three times as long to start.
@@ -66,8 +72,8 @@ run: $(VENV)/.run  ## start a development agent with the example services (stop 
 test: $(VENV)/.test  ## every test; those that measure time come last, one at a time
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not alone" \
 		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m "not alone"
-	$(BIN)/python -m pytest -m alone tests/cluster tests/browser \
-		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m alone tests/cluster tests/browser
+	$(BIN)/python -m pytest -m alone $(ALONE_TESTS) \
+		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m alone $(ALONE_TESTS)
 
 test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
 	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
@@ -128,6 +134,21 @@ catch-up-campaign: $(VENV)/.test  ## a follower down for 100,000 writes catches 
 
 conformance-campaign: $(VENV)/.test  ## every recorded conversation three times, alone and in a cluster
 	REGISTRY_CONFORMANCE_ROUNDS=3 $(BIN)/python -m pytest tests/conformance -s
+
+engine-conformance-campaign: $(VENV)/.test  ## the recorded HTTP conversations and the cluster's tests on ENGINES="postgres etcd"
+	status=0; for engine in $(ENGINES); do \
+		export REGISTRY_LOG_ENGINE=$$engine; \
+		$(BIN)/python -m pytest $(PYTEST_ARGS) $(CHOSEN_ENGINE_TESTS) \
+			-m "not alone" -k "not command_line" || status=1; \
+		$(BIN)/python -m pytest $(CHOSEN_ENGINE_TESTS) -m alone || status=1; \
+	done; exit $$status
+
+# The seven histories mostly wait for timeouts, so they run side by side.
+engine-campaign: export REGISTRY_ENGINE_ROUNDS = $(ENGINE_ROUNDS)
+engine-campaign: $(VENV)/.test  ## each fault 30 times on PostgreSQL and etcd, and migrations, all under load
+	$(BIN)/python -m pytest tests/engines/test_faults.py -k test_history -n 7 -raP
+	$(BIN)/python -m pytest tests/engines/test_faults.py -k "not test_history" -n 2 --dist loadscope -raP
+	$(BIN)/python -m pytest tests/engines/test_migration.py -s
 
 failover-campaign: $(VENV)/.test  ## kill the leader 50 times under load, restart each agent 10 times
 	REGISTRY_FAILOVER_ROUNDS=50 REGISTRY_ROLLING_ROUNDS=10 \

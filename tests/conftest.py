@@ -24,7 +24,16 @@ settings.register_profile(
 settings.load_profile("tests")
 
 #: The folders of `tests` with slow files, the slowest first.
-SLOW = ["conformance", "browser", "simulation", "clients", "cluster", "plugins", "examples"]
+SLOW = [
+    "conformance",
+    "browser",
+    "engines",
+    "simulation",
+    "clients",
+    "cluster",
+    "plugins",
+    "examples",
+]
 
 pytest_plugins = ["registry.testing.pytest_plugin"]
 

@@ -47,7 +47,8 @@ class AgentCluster:
     ….
 
     Entering the context starts all agents and waits until they agree on a leader and see each other
-    alive; leaving it kills them. `config` and `arguments` apply to every agent.
+    alive; leaving it kills them. `config` and `arguments` apply to every agent,
+    `server_arguments` only to the servers.
     """
 
     def __init__(
@@ -59,12 +60,13 @@ class AgentCluster:
         config: Mapping[str, object] | None = None,
         hosts: Sequence[Host] | None = None,
         arguments: Sequence[str] = (),
+        server_arguments: Sequence[str] = (),
     ) -> None:
         names = [f"server{number + 1}" for number in range(servers)]
         names += [f"client{number + 1}" for number in range(clients)]
         if hosts is None:
             hosts = [Host(loopback_address()) for _ in names]
-        server = ("-server", f"-bootstrap-expect={servers}")
+        server = ("-server", f"-bootstrap-expect={servers}", *server_arguments)
         self.agents = [
             AgentProcess(
                 root / name,

@@ -41,6 +41,7 @@ from registry.server.rpc import calls
 from registry.server.rpc.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine, chosen_arguments
 from support.seeds import seed_from
 
 ROUNDS = int(os.environ.get("REGISTRY_ADDRESS_ROUNDS", "1"))
@@ -56,7 +57,7 @@ START_PAUSE_MAX = 0.5
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    with AgentCluster(tmp_path_factory.mktemp("cluster"), clients=1) as cluster:
+    with ClusterOnChosenEngine(tmp_path_factory.mktemp("cluster"), clients=1) as cluster:
         yield cluster
 
 
@@ -277,7 +278,7 @@ def test_a_copy_of_a_running_server_is_ignored(
     copy = AgentProcess(
         tmp_path,
         name=name or original.name,
-        arguments=("-server", "-bootstrap-expect=3"),
+        arguments=("-server", "-bootstrap-expect=3", *chosen_arguments()),
         address=loopback_address(),
     )
     copied = original.config_dir / "10-cluster.json"

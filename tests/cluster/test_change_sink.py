@@ -16,6 +16,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import RetryingClient
 
 WRITES = int(os.environ.get("REGISTRY_SINK_WRITES", "10000"))
@@ -59,7 +60,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AgentCl
     (plugins / "recorder.py").write_text(PLUGIN)
     monkeypatch.setenv("RECORDER_PATH", str(tmp_path / "notes"))
     arguments = [f"-plugin-dir={plugins}"]
-    with AgentCluster(tmp_path / "cluster", arguments=arguments) as cluster:
+    with ClusterOnChosenEngine(tmp_path / "cluster", arguments=arguments) as cluster:
         yield cluster
 
 

@@ -16,6 +16,7 @@ from dns.rcode import Rcode
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 
 CONFIG = {
     "node_meta": {"rack": "r1"},
@@ -30,7 +31,7 @@ WEB = {"service": {"name": "web", "port": 8080, "tags": ["v1.2"], "check": CHECK
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     root = tmp_path_factory.mktemp("cluster")
-    with AgentCluster(root, servers=3, clients=1, config=CONFIG) as running:
+    with ClusterOnChosenEngine(root, servers=3, clients=1, config=CONFIG) as running:
         client = running.clients[0]
         client.write_config("web.json", WEB)
         client.client.put("/v1/agent/reload")
@@ -138,6 +139,7 @@ def test_queries_are_logged_and_counted(cluster: AgentCluster) -> None:
     assert 'consul_dns_domain_query_count{node="client1"}' in text
 
 
+@needs_raft_quorum
 def test_answers_do_not_need_a_leader(cluster: AgentCluster) -> None:
     """Must run last: it kills most of the cluster.
 

@@ -22,6 +22,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import CHOSEN, ClusterOnChosenEngine
 from support.kv_load import KvLoad
 from support.seeds import seed_from
 
@@ -39,7 +40,7 @@ Say = Callable[[str], None]
 MEMBERS_AGREE_MAX = 5.0
 ELECTION_MAX = 3.0
 NEXT_WRITE_MAX = 5.0
-NEXT_WRITE_MEDIAN_MAX = 1.5
+NEXT_WRITE_MEDIAN_MAX = 1.5 if CHOSEN == "raft" else 2.5  # a claim in an engine lasts 2 s
 #: With fewer kills than this, the median depends more on the machine than on the cluster.
 KILLS_FOR_MEDIAN = 10
 #: Repeat the measurement of a start until it is fast enough, at most this often: other work on the
@@ -63,7 +64,9 @@ def say(capsys: pytest.CaptureFixture[str]) -> Say:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     timing = {"performance": {"raft_multiplier": MULTIPLIER}}
-    with AgentCluster(tmp_path_factory.mktemp("cluster"), clients=1, config=timing) as cluster:
+    with ClusterOnChosenEngine(
+        tmp_path_factory.mktemp("cluster"), clients=1, config=timing
+    ) as cluster:
         yield cluster
 
 
@@ -87,7 +90,7 @@ def _quickest(start: Callable[[Path], float], root: Path, limit_s: float) -> flo
 
 
 def _members_agree_after(root: Path) -> float:
-    cluster = AgentCluster(root, clients=1)
+    cluster = ClusterOnChosenEngine(root, clients=1)
     try:
         cluster.start(wait=False)
         started = time.monotonic()
@@ -102,7 +105,7 @@ def _members_agree_after(root: Path) -> float:
 
 
 def _leader_elected_after(root: Path) -> float:
-    cluster = AgentCluster(root)
+    cluster = ClusterOnChosenEngine(root)
     *first, third = cluster.servers
     try:
         for server in first:

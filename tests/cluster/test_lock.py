@@ -25,6 +25,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 from support.seeds import seed_from
 
 CONTENDER = Path(__file__).with_name("lock_contender.py")
@@ -140,7 +141,7 @@ def test_a_lock_has_one_holder_at_a_time(
 ) -> None:
     rng = random.Random(SEED)
     journal = tmp_path / "journal"
-    with AgentCluster(tmp_path, servers=3, clients=2) as cluster:
+    with ClusterOnChosenEngine(tmp_path, servers=3, clients=2) as cluster:
         contenders = contend(agents_for_contenders(cluster), journal)
         begun = time.monotonic()
         try:

@@ -11,6 +11,7 @@ import pytest
 from registry.event_stream import StreamEvent
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 from support.mirror import Mirror
 
 TOPICS = ("prefix:", "services", "nodes", "checks")
@@ -54,7 +55,7 @@ class Follower:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    with AgentCluster(tmp_path_factory.mktemp("cluster"), clients=1) as cluster:
+    with ClusterOnChosenEngine(tmp_path_factory.mktemp("cluster"), clients=1) as cluster:
         yield cluster
 
 
@@ -112,6 +113,7 @@ def test_a_restore_resets_every_topic(cluster: AgentCluster, followers: list[Fol
         assert each.mirror.resets == 2 * len(TOPICS)
 
 
+@needs_raft_quorum
 def test_clients_are_informed_of_a_lost_quorum(
     cluster: AgentCluster, followers: list[Follower]
 ) -> None:

@@ -20,6 +20,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine, chosen_arguments
 
 KEY, OTHER_KEY, WRONG_KEY = (b64encode(bytes([byte]) * 32).decode() for byte in b"kow")
 
@@ -44,7 +45,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
         "telemetry": {"prometheus_retention_time": "1h"},
         "autopilot": {"server_stabilization_time": "1s"},
     }
-    made = AgentCluster(root, servers=3, clients=2, config=config)
+    made = ClusterOnChosenEngine(root, servers=3, clients=2, config=config)
     heard = ["sh", "-c", f"cat >> {root / 'heard'}"]
     made.clients[0].write_config(
         "20-own.json",
@@ -309,7 +310,10 @@ def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_pat
     dead.kill()
     wait_until(lambda: statuses(client)[dead.name] == "failed", "its death is noticed")
     fourth = AgentProcess(
-        tmp_path / "server4", name="server4", address=loopback_address(), arguments=("-server",)
+        tmp_path / "server4",
+        name="server4",
+        address=loopback_address(),
+        arguments=("-server", *chosen_arguments()),
     )
     fourth.write_config("10-cluster.json", (dead.config_dir / "10-cluster.json").read_text())
     fourth.start(wait=False)

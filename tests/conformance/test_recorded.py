@@ -4,12 +4,14 @@ The requests go to a new agent, with and without a data directory, and to a foll
 agent of a cluster with three servers. `make conformance-campaign` repeats this several times in
 random order. The recordings are outside the repository: beside the checkout, or in the directory
 `REGISTRY_CONFORMANCE`. Without them the tests are skipped.
+`REGISTRY_LOG_ENGINE` selects the engine.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -26,10 +28,12 @@ from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.process import AgentProcess
 from support import comparing_agent
+from support.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
 from support.recordings import (
     IN_A_CLUSTER,
     ON_A_CLIENT,
     SETTINGS,
+    Case,
     Recording,
     case_count,
     recordings_for,
@@ -61,6 +65,22 @@ pytestmark = [
     pytest.mark.skipif(not KIT.is_dir(), reason=f"the recorded conversations are not at {KIT}"),
     pytest.mark.timeout(300),
 ]
+
+
+def agent_command(program: str, mode: str) -> str:
+    if mode == "dev" and CHOSEN != "raft":
+        pytest.skip(f"only servers with a data directory are replayed on {CHOSEN}")
+    return f"{program} {MODES[mode]} {shlex.join(chosen_arguments())}"
+
+
+def engine_case() -> list[Recording]:
+    """A further case, which fails unless the agent of the replay is on the chosen engine."""
+    step = {
+        "do": "GET /v1/operator/log",
+        "expect": {"status": 200, "json": {"Engine": CHOSEN, "<more>": True}},
+    }
+    case: Case = {"name": "chosen-engine", "doc": "The log's engine", "steps": [step]}
+    return [] if CHOSEN == "raft" else [Recording("chosen-engine", (case,), {})]
 
 
 def replay(program: str, *arguments: str) -> str:
@@ -98,10 +118,10 @@ def comparing(folder: Path) -> Iterator[str]:
 @pytest.mark.parametrize("mode", MODES)
 def test_http(mode: str, number: int, tmp_path: Path) -> None:
     folder = tmp_path / "cases"
-    write(recordings_of(KIT / "cases"), folder)
+    write(recordings_of(KIT / "cases") + engine_case(), folder)
     count = case_count(folder, dev=mode == "dev")
     with comparing(tmp_path) if mode == "server" else nullcontext(PROGRAM) as program:
-        agent = f"{program} {MODES[mode]}"
+        agent = agent_command(program, mode)
         output = replay("replay.py", "--cases", str(folder), "--agent", agent, "--shuffle")
         assert_passed(output, count)
 
@@ -111,7 +131,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
     """New for each round: after a restore, the index is above the one that cases call future."""
     root = tmp_path_factory.mktemp("cluster")
     hosts = [Host("127.0.0.1")] * 4  # a case expects this address for the agent that joins itself
-    with AgentCluster(root, servers=3, clients=1, config=ALLOWED, hosts=hosts) as running:
+    with ClusterOnChosenEngine(root, servers=3, clients=1, config=ALLOWED, hosts=hosts) as running:
         yield running
 
 
@@ -169,7 +189,7 @@ def replay_command_lines(*arguments: str) -> str:
 
 @pytest.mark.parametrize("number", range(ROUNDS))
 def test_command_line(number: int) -> None:
-    output = replay_command_lines("--agent", f"{PROGRAM} {MODES['dev']}")
+    output = replay_command_lines("--agent", agent_command(PROGRAM, "dev"))
     assert_passed(output, case_count(KIT / "cli"))
 
 
@@ -190,9 +210,9 @@ def test_command_line_of_a_cluster(
 def access_control_cases(kind: str, folder: Path, program: str = PROGRAM) -> tuple[list[str], int]:
     """The arguments that replay a set with access control, and the number of its cases."""
     chosen = [one for one in recordings_of(KIT / kind) if ROUNDS > 1 or one.area != SLOW_AREA]
-    count = write(chosen, folder)
+    count = write(chosen + engine_case(), folder)
     shutil.copy(KIT / kind / SETTINGS, folder)
-    return ["--cases", str(folder), "--agent", f"{program} {MODES['server']}"], count
+    return ["--cases", str(folder), "--agent", agent_command(program, "server")], count
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
@@ -221,7 +241,7 @@ def test_enforcement_in_a_cluster(tmp_path: Path) -> None:
     count = write(recordings, folder)
     settings = Path(shutil.copy(KIT / "cases-acl" / SETTINGS, folder))
     config = yaml.safe_load(settings.read_text())["agent"]
-    cluster = AgentCluster(tmp_path, servers=3, clients=1, config=config)
+    cluster = ClusterOnChosenEngine(tmp_path, servers=3, clients=1, config=config)
     for agent in cluster.agents:
         master = config["acl"]["tokens"]["master"]
         agent.client = Client(Settings(address=agent.http_address, token=master))

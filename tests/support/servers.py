@@ -27,8 +27,11 @@ from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
+from support.engines import RunningEngine
 
 DATACENTER = "dc1"
+
+Engines = Mapping[str, MemoryEngine | RunningEngine]
 
 
 async def until(condition: Callable[[], bool], what: str = "", *, seconds: float = 20.0) -> None:
@@ -68,7 +71,7 @@ class LocalServer:
         servers: Sequence[RaftServer],
         hold_timeout_s: float,
         raft: RaftSettings,
-        engines: Mapping[str, MemoryEngine],
+        engines: Engines,
         first_engine: str,
     ) -> None:
         self.engines = engines
@@ -133,9 +136,15 @@ class LocalCluster:
     """Servers s1, s2, … that know each other from the start."""
 
     def __init__(
-        self, count: int, *, hold_timeout_s: float, raft: RaftSettings, engine: str = ""
+        self,
+        count: int,
+        *,
+        hold_timeout_s: float,
+        raft: RaftSettings,
+        engine: str = "",
+        engines: Engines | None = None,
     ) -> None:
-        self.engines = {"one": MemoryEngine(), "two": MemoryEngine()}
+        self.engines = engines or {"one": MemoryEngine(), "two": MemoryEngine()}
         self._servers = servers = tuple(
             RaftServer(f"0000000{number}-1111-2222-3333-444444444444", f"127.0.0.1:{port}")
             for number, port in enumerate(free_ports(count), 1)
@@ -188,11 +197,18 @@ class LocalCluster:
 
 @asynccontextmanager
 async def cluster_of(
-    count: int, *, hold_timeout_s: float = 7.0, raft: RaftSettings | None = None, engine: str = ""
+    count: int,
+    *,
+    hold_timeout_s: float = 7.0,
+    raft: RaftSettings | None = None,
+    engine: str = "",
+    engines: Engines | None = None,
 ) -> AsyncIterator[LocalCluster]:
     """Run a cluster until the block ends."""
     raft = raft or RaftSettings(election_timeout_ms=300)
-    cluster = LocalCluster(count, hold_timeout_s=hold_timeout_s, raft=raft, engine=engine)
+    cluster = LocalCluster(
+        count, hold_timeout_s=hold_timeout_s, raft=raft, engine=engine, engines=engines
+    )
     async with asyncio.TaskGroup() as group:
         cluster.tasks = group
         for member in cluster.members:

@@ -1,0 +1,103 @@
+"""The behaviour that a server expects of its consensus, on Raft and on each real engine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from unittest.mock import patch
+
+import pytest
+
+from registry.errors import NotLeader, OutcomeUnknown
+from registry.raft.shell.settings import RaftSettings
+from registry.state.base import ReadOptions
+from registry.state.kv import KvCas, KvGet, KvSet
+from support.chosen_engine import shared_engine
+from support.servers import LocalCluster, LocalServer, cluster_of, until
+
+
+@pytest.fixture(params=["raft", "postgres", "etcd"])
+async def cluster(request: pytest.FixtureRequest) -> AsyncIterator[LocalCluster]:
+    name = "" if request.param == "raft" else request.param
+    engines = {name: shared_engine(name)} if name else {}
+    timing = RaftSettings(election_timeout_ms=500)
+    async with cluster_of(3, raft=timing, engine=name, engines=engines) as cluster:
+        leader = await cluster.leader()
+        await leader.server.write(KvSet(key=b"a", value=b"first"))
+        assert leader.driver.configuration.segment.engine == name
+        yield cluster
+
+
+async def read(member: LocalServer, mode: str, key: bytes = b"a"):
+    return (await member.server.read(KvGet(key=key), ReadOptions(mode=mode))).value
+
+
+async def all_apply(cluster: LocalCluster) -> None:
+    index = max(each.driver.applied_index for each in cluster.alive)
+    await until(lambda: all(each.driver.applied_index >= index for each in cluster.alive))
+
+
+async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster) -> None:
+    leader, follower = await cluster.leader(), await cluster.follower()
+    rivals = (leader.server.propose(KvCas(key=b"new", index=0)) for _ in range(3))
+    assert await asyncio.gather(*rivals) == [True, False, False]
+    for call in (
+        lambda: follower.server.propose(KvSet(key=b"a")),
+        follower.driver.barrier,
+        follower.driver.read_barrier,
+    ):
+        with pytest.raises(NotLeader):
+            await call()
+
+
+async def test_proposals_are_applied_in_order_before_a_barrier(cluster: LocalCluster) -> None:
+    leader, keys = await cluster.leader(), [b"%d" % number for number in range(300)]
+
+    async def indexes(member: LocalServer) -> list[int]:
+        return [(await read(member, "stale", key)).modify_index for key in keys]
+
+    async def indexes_after_a_barrier() -> list[int]:
+        await leader.driver.barrier()
+        return await indexes(leader)
+
+    proposals = (leader.server.propose(KvSet(key=key)) for key in keys)
+    *_, found = await asyncio.gather(*proposals, indexes_after_a_barrier())
+    assert found == sorted(set(found))
+    await all_apply(cluster)
+    assert [await indexes(each) for each in cluster.alive] == [found] * 3
+
+
+async def test_reads_see_the_last_write_across_leaders(cluster: LocalCluster) -> None:
+    async def assert_all_read(value: bytes) -> None:
+        for mode in ("default", "consistent"):
+            assert {(await read(each, mode)).value for each in cluster.alive} == {value}
+
+    for member in cluster.alive:
+        await member.server.write(KvSet(key=b"a", value=member.name.encode()))
+        await assert_all_read(member.name.encode())
+    leader = await cluster.leader()
+    await leader.server.write(KvSet(key=b"a", value=b"last"))
+    await cluster.kill(leader)
+    await assert_all_read(b"last")
+
+
+async def test_a_paused_leader_is_fenced(cluster: LocalCluster) -> None:
+    """After its pause, the old leader acts before any message tells it of the new one."""
+    old = await cluster.leader()
+    others = [each for each in cluster.alive if each is not old]
+    with patch.object(old.driver._inbox, "receive"):
+        with patch.object(old.driver, "_step"):
+            await until(lambda: any(each.driver.is_leader for each in others), "a new leader")
+            new = next(each for each in others if each.driver.is_leader)
+            await new.server.write(KvSet(key=b"a", value=b"new"))
+        assert old.driver.is_leader
+        outcomes = await asyncio.gather(
+            old.server.propose(KvSet(key=b"a", value=b"old")),
+            old.driver.read_barrier(),
+            old.driver.read_barrier(consistent=True),
+            return_exceptions=True,
+        )
+    assert all(isinstance(each, NotLeader | OutcomeUnknown) for each in outcomes), outcomes
+    await (await cluster.leader()).driver.barrier()
+    await all_apply(cluster)
+    assert {(await read(each, "stale")).value for each in cluster.alive} == {b"new"}
