@@ -21,6 +21,7 @@ from registry.testing.ports import free_ports
 from registry.testing.process import wait_until
 from support.bench import metered
 from support.bench.lag import LagTrace, percentile_ms
+from support.engines import engine_of, running_engine
 
 HOST = "127.0.0.1"
 
@@ -51,6 +52,7 @@ class BenchAgent:
             "performance": {"raft_multiplier": 1},
             "limits": {"http_max_conns_per_client": 12000},
         }
+        self.arguments: Sequence[str] = ()
         self.ready_s = 0.0
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -72,7 +74,7 @@ class BenchAgent:
         path.write_text(json.dumps(self.config))
         with (self.directory / "log").open("wb") as log:
             self._process = subprocess.Popen(
-                [*self.command, "agent", "-config-file", str(path)],
+                [*self.command, "agent", "-config-file", str(path), *self.arguments],
                 stdout=log,
                 stderr=log,
                 cwd=self.directory,
@@ -145,15 +147,18 @@ def new_agent(command: Sequence[str], name: str = "n1") -> Iterator[BenchAgent]:
 
 
 @contextmanager
-def cluster(command: Sequence[str], size: int = 1) -> Iterator[list[BenchAgent]]:
-    """Yield new servers that accept writes, the leader first."""
+def cluster(command: Sequence[str], size: int = 1, engine: str = "") -> Iterator[list[BenchAgent]]:
+    """Yield new servers that accept writes, the leader first. A log engine is new, too."""
     with ExitStack() as stack:
+        arguments = stack.enter_context(running_engine(engine)).founding_arguments if engine else ()
         agents = [stack.enter_context(new_agent(command, f"n{n + 1}")) for n in range(size)]
         for agent in agents:
             agent.config["bootstrap_expect"] = size
+            agent.arguments = arguments
             agent.start([other for other in agents if other is not agent])
         for agent in agents:
             agent.wait_ready()
+        assert not engine or engine_of(agents[0].client) == engine
         leader = agents[0].client.get("/v1/status/leader").json()
         yield sorted(agents, key=lambda agent: leader != f"{HOST}:{agent.rpc_port}")
 

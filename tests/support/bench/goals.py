@@ -69,5 +69,23 @@ LIMITS = {
     "scale_snapshot_raft": 50,
 }
 
+
+@dataclass(frozen=True, slots=True)
+class EngineGoal:
+    """A workload on a log engine. It must reach `rate`, or `RAFT_SHARE` of its rate on Raft."""
+
+    workload: str
+    engine: str
+    rate: int
+
+
+RAFT_SHARE = 0.6
+
+ENGINE_GOALS = {
+    f"{workload}_{engine}": EngineGoal(workload, engine, rate)
+    for workload in ("kv_put", "trio_put")
+    for engine, rate in (("postgres", 6000), ("etcd", 8000))
+}
+
 #: All rows, in the order of the table.
-NAMES = [*GOALS, *LIMITS]
+NAMES = [*GOALS, *ENGINE_GOALS, *LIMITS]

@@ -7,7 +7,7 @@ from statistics import median
 
 import msgspec
 
-from support.bench.goals import GOALS, LAG_MS_MAX, LIMITS, NAMES
+from support.bench.goals import ENGINE_GOALS, GOALS, LAG_MS_MAX, LIMITS, NAMES, RAFT_SHARE
 from support.bench.lag import Lag
 
 #: The only unit in which a higher figure is better.
@@ -25,6 +25,8 @@ class BenchRow(msgspec.Struct, frozen=True, omit_defaults=True):
     lag: Lag | None = None
     detail: str = ""
     error: str = ""  # why `ours` is empty
+    skipped: str = ""  # why the row cannot be measured on this machine
+    raft: list[float] = []  # for a row on a log engine: the same workload without it
 
     @property
     def figure(self) -> float:
@@ -52,13 +54,21 @@ class BenchRow(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.ahead_of([recorded] * len(self.ours))
 
     @property
+    def engine_rate_min(self) -> float:
+        return min(ENGINE_GOALS[self.name].rate, RAFT_SHARE * median(self.raft))
+
+    @property
     def verdict(self) -> str:
+        if self.skipped:
+            return "skipped"
         if self.error:
             return "FAILED"
         lags = self.lag is not None and self.lag.p999_ms >= LAG_MS_MAX
         return self._figure_verdict() + (", LAG" if lags else "")
 
     def _figure_verdict(self) -> str:
+        if self.name in ENGINE_GOALS:
+            return "yes" if self.figure >= self.engine_rate_min else "NO"
         if self.name in LIMITS:
             return "yes" if self.figure < LIMITS[self.name] else "NO"
         goal, ahead = GOALS[self.name], self.times_peer

@@ -10,12 +10,14 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from support.bench.agents import OURS, cluster
+from support.bench.goals import ENGINE_GOALS, EngineGoal
 from support.bench.hello import hello_server
 from support.bench.lag import LagTrace, summarize
 from support.bench.results import RATE, BenchRow
 from support.bench.scale import ScaleRows
 from support.bench.workloads import WORKLOADS, Round, Workload
 from support.bench.wrk import run_wrk
+from support.engines import missing
 
 _HELLO_S = 1
 
@@ -36,6 +38,8 @@ class BenchRun:
     def measure(self, name: str) -> BenchRow:
         """Return a row of the table. A failure becomes a row, too, so that the run continues."""
         try:
+            if name in ENGINE_GOALS:
+                return self._on_engine(name, ENGINE_GOALS[name])
             if name in WORKLOADS:
                 return self._compare(name, WORKLOADS[name])
             return self._idle_rows[name] if name.startswith("idle") else self.scale.measure(name)
@@ -65,6 +69,20 @@ class BenchRun:
                     others[label].clear()
                     del working[label]
         return BenchRow(name, workload.unit, ours, hello, others, summarize(traces))
+
+    def _on_engine(self, name: str, goal: EngineGoal) -> BenchRow:
+        """The engine and Raft take turns."""
+        if reason := missing(goal.engine):
+            return BenchRow(name, skipped=reason)
+        workload = WORKLOADS[goal.workload]
+        traces: list[LagTrace] = []
+        ours, raft = [], []
+        for _ in range(self.rounds):
+            with cluster(OURS, workload.servers, goal.engine) as agents:
+                ours.append(workload.measure(Round(agents, self.seconds, traces)))
+            with cluster(OURS, workload.servers) as agents:
+                raft.append(workload.measure(Round(agents, self.seconds, [])))
+        return BenchRow(name, RATE, ours, raft=raft, lag=summarize(traces))
 
     @cached_property
     def _hello_url(self) -> str:

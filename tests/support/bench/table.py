@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from statistics import median
 
-from support.bench.goals import GOALS, LIMITS
+from support.bench.goals import ENGINE_GOALS, GOALS, LIMITS
 from support.bench.results import RATE, BenchResults, BenchRow
 
 _LEFT = ("workload", "met", "detail")
@@ -19,8 +19,8 @@ def number(value: float | None) -> str:
 
 def cells(row: BenchRow) -> dict[str, str]:
     """The texts of a row, by column."""
-    if row.error:
-        return {"workload": row.name, "met": row.verdict, "detail": row.error.splitlines()[0]}
+    if reason := row.error or row.skipped:
+        return {"workload": row.name, "met": row.verdict, "detail": reason.splitlines()[0]}
     found = {"workload": row.name, "registry": f"{number(row.figure)} {row.unit}"}
     if goal := GOALS.get(row.name):
         unit = "x hello" if row.unit == RATE else row.unit
@@ -28,6 +28,10 @@ def cells(row: BenchRow) -> dict[str, str]:
         found["peer, recorded"] = f"{goal.peer:g} {unit}" if goal.peer else ""
         found["x peer"] = number(row.times_peer)
         found |= {"must": str(goal.must), "aim": str(goal.aim)}
+    elif row.name in ENGINE_GOALS:
+        found["on Raft"] = number(median(row.raft))
+        found["x Raft"] = number(row.figure / median(row.raft))
+        found["must"] = number(row.engine_rate_min)
     else:
         found["must"] = f"under {LIMITS[row.name]}"
     found["lag (own), ms"] = f"{row.lag.p999_ms:.1f} ({row.lag.own_p999_ms:.1f})" if row.lag else ""
@@ -39,7 +43,8 @@ def cells(row: BenchRow) -> dict[str, str]:
 
 
 def markdown(results: BenchResults) -> str:
-    groups = ([cells(row) for row in results.rows if row.name in each] for each in (GOALS, LIMITS))
+    kinds = (GOALS, ENGINE_GOALS, LIMITS)
+    groups = ([cells(row) for row in results.rows if row.name in each] for each in kinds)
     notes = list(results.runs)
     if rates := [rate for row in results.rows for rate in row.hello]:
         spread = f"{number(min(rates))} to {number(max(rates))}"

@@ -36,6 +36,10 @@ VERDICTS = {
     "more memory": (BenchRow("rss_empty", "MiB", [71]), "NO"),
     "less time": (BenchRow("start", "ms", [1], others={"consul": [2000]}), "aim"),
     "growth": (BenchRow("scale_keys_write", "x", [1.31]), "NO"),
+    "an engine's own limit": (BenchRow("kv_put_etcd", RATE, [8000], raft=[30_000]), "yes"),
+    "its share of Raft": (BenchRow("kv_put_etcd", RATE, [6000], raft=[10_000]), "yes"),
+    "below both": (BenchRow("kv_put_etcd", RATE, [5999], raft=[10_000]), "NO"),
+    "no engine": (BenchRow("kv_put_etcd", skipped="etcd is not installed"), "skipped"),
     "error": (BenchRow("kv_get", error="no leader"), "FAILED"),
 }
 
