@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from registry.hooks import ExternalLog, LogEngine, hookimpl
 
 from .settings import Settings
@@ -12,6 +14,8 @@ __all__ = ["Settings", "open_log"]
 
 
 def open_log(settings: Settings, name: str) -> ExternalLog:
+    # gRPC would print each failed handshake to standard error, several times a second.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from .log import EtcdLog  # only servers that use the engine load gRPC
 
     return EtcdLog(settings, name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import ssl
 import time
 from collections.abc import AsyncGenerator
@@ -184,7 +185,7 @@ class EtcdMember:
         for text, remedy in _REMEDIES.items():
             if text in details:
                 return EtcdRefused(f"{self.endpoint}: {text}: {remedy}")
-        reason = " ".join(details.rpartition("last error: ")[2].split())
+        reason = " ".join(re.sub(r".*last error: [A-Z]+: (ipv\S+ )?", "", details).split())
         if "failed to connect" in details and "refused" not in reason:
             reason += " (check the address, http or https, and the certificates)"
         return EtcdError(f"{self.endpoint}: {reason}")
