@@ -311,6 +311,13 @@ class ServerRole(AgentRole):
         metrics.gauge("raft.last_index", driver.last_index)
         metrics.gauge("raft.applied_index", driver.applied_index)
         metrics.gauge("rpc.queries_blocking", self.server.reads.blocking)
+        log = self.server.log_status()
+        # Also after the return to Raft, because a gauge keeps its last value.
+        if log.is_on_engine or driver.configuration.segment.number:
+            metrics.gauge("log_engine.in_use", float(log.is_on_engine))
+            metrics.gauge("log_engine.available", float(log.available))
+            metrics.gauge("log_engine.failures", log.failures)
+            metrics.gauge("log_engine.epoch", log.epoch)
         if driver.is_leader:  # followers would report stale values
             report = duties.autopilot.report()
             metrics.gauge("autopilot.healthy", float(report.healthy))

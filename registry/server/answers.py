@@ -87,7 +87,10 @@ async def autopilot_health(server: Server, call: calls.AutopilotCall) -> Autopil
     if not driver.is_leader:
         raise NotLeader(driver.leader_id)
     return msgspec.structs.replace(
-        server.duties.autopilot.report(), term=driver.term, commit_index=driver.commit_index
+        server.duties.autopilot.report(),
+        term=driver.term,
+        commit_index=driver.commit_index,
+        log=server.log_status(),
     )
 
 

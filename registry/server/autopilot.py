@@ -31,7 +31,7 @@ from registry.errors import NotLeader, RegistryError, StorageError
 from registry.raft.membership import Promote, Remove, voter_ids
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.quorum import majority
-from registry.raft.shell.reports import FollowerView
+from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.server.members import MemberPool, ServerMember, servers_of
 from registry.server.rpc.confirmation import is_responding
 from registry.state.operator import AutopilotSettings
@@ -87,6 +87,7 @@ class AutopilotReport(msgspec.Struct, frozen=True):
     #: Of the leader; 0 if the leader runs an earlier version.
     term: int = 0
     commit_index: int = 0
+    log: LogStatus = LogStatus()
 
 
 class HealthChange(msgspec.Struct, frozen=True):
@@ -137,11 +138,11 @@ def is_healthy(outlook: Outlook, server_id: str) -> bool:
     )
 
 
-def failure_tolerance(servers: Iterable[ServerHealth]) -> int:
-    """How many more voters may fail before writes stop (R-64)."""
+def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
+    """How many more voters may fail before writes stop (R-64). A log engine needs only one."""
     voters = [server for server in servers if server.voter]
     healthy = sum(server.healthy for server in voters)
-    return max(0, healthy - majority(len(voters)))
+    return max(0, healthy - (1 if engine else majority(len(voters))))
 
 
 def promotions(outlook: Outlook, since: Mapping[str, HealthChange]) -> dict[str, float]:
@@ -290,7 +291,8 @@ class Autopilot:
         self._update_health(outlook)
         servers = tuple(self._shown(outlook, s) for s in outlook.configuration.servers)
         is_healthy_all = bool(servers) and all(server.healthy for server in servers)
-        return AutopilotReport(is_healthy_all, failure_tolerance(servers), servers)
+        tolerance = failure_tolerance(servers, outlook.configuration.segment.engine)
+        return AutopilotReport(is_healthy_all, tolerance, servers)
 
     def _update_health(self, outlook: Outlook) -> None:
         now = self.monotonic(), self.wall_ms()

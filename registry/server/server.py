@@ -482,4 +482,5 @@ class Server:
                 "server": "true",
             },
             "raft": self.driver.statistics(),
+            **self.log_status().statistics(),
         }

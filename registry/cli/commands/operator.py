@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, duration, fails_as
@@ -16,16 +17,25 @@ LOG_PATH = "/v1/operator/log"
 
 @command("operator raft list-peers [options]", no_client=NO_CLIENT)
 def list_peers(call: Invocation) -> None:
-    """Lists the servers in the Raft configuration, with the leader and the voters."""
+    """Lists the servers in the Raft configuration, with the leader and the voters. If a log engine
+    replaces Raft, its state follows on standard error.
+    """
     with fails_as("Error getting peers: Failed to retrieve raft configuration"):
-        found = call.client.get("/v1/operator/raft/configuration").json()["Servers"]
+        found = call.client.get("/v1/operator/raft/configuration").json()
     rows = [["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]]
-    for server in found:
+    for server in found["Servers"]:
         state = "leader" if server["Leader"] else "follower"
         voter = "true" if server["Voter"] else "false"
         version = server["ProtocolVersion"] or "<=1"
         rows.append([server["Node"], server["ID"], server["Address"], state, voter, version])
-    print(table(rows))
+    print(table(rows), flush=True)
+    if log := found.get("Log"):
+        state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
+        print(
+            f"\nThe log engine {log['Engine']} is {state}\n"
+            "It stores each write and decides which voter leads, so one voter is enough.",
+            file=sys.stderr,  # scripts read the table
+        )
 
 
 @command(

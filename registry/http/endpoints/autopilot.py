@@ -14,6 +14,7 @@ from registry.http.bodies import json_body, read_json
 from registry.http.operations import Answer, Refusal
 from registry.http.params import DATACENTER, NO_UINT, READ, uint_parameter
 from registry.http.shapes.body_readers import json_kind
+from registry.http.shapes.log_status import WithLogStatus, log_field
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.server.autopilot import ServerHealth
@@ -63,10 +64,10 @@ class ServerHealthObject(View, frozen=True):
     stable_since_ms: str
 
 
-class AutopilotHealthObject(View, frozen=True):
-    healthy: bool
-    failure_tolerance: int
-    servers: list[ServerHealthObject]
+class AutopilotHealthObject(WithLogStatus):
+    Healthy: bool
+    FailureTolerance: int
+    Servers: list[ServerHealthObject]
 
 
 @derived_from(ServerHealthObject, "leader", "voter", **_TIMES)
@@ -78,7 +79,7 @@ class AutopilotServerObject(View, frozen=True):
     node_type: str
 
 
-class AutopilotStateObject(TypedDict):
+class AutopilotStateObject(WithLogStatus):
     Healthy: bool
     FailureTolerance: int
     OptimisticFailureTolerance: int
@@ -159,7 +160,12 @@ def _read_setting(name: str, value: Any, field: msgspec.structs.FieldInfo) -> An
 async def autopilot_health(request: ApiRequest) -> ApiResponse:
     """Return the health of the servers."""
     report = await request.agent.backend.ask(AutopilotCall())
-    body = AutopilotHealthObject.of(report, servers=list(map(server_health, report.servers)))
+    body: AutopilotHealthObject = {
+        "Healthy": report.healthy,
+        "FailureTolerance": report.failure_tolerance,
+        "Servers": list(map(server_health, report.servers)),
+        **log_field(report.log),
+    }
     return json_response(body, status=200 if report.healthy else 429)
 
 
@@ -174,6 +180,7 @@ async def autopilot_state(request: ApiRequest) -> AutopilotStateObject:
         "Servers": {server.id: _server_state(server) for server in report.servers},
         "Leader": next((server.id for server in report.servers if server.leader), ""),
         "Voters": [server.id for server in report.servers if server.voter],
+        **log_field(report.log),
     }
 
 

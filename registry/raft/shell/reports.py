@@ -50,6 +50,16 @@ class LogStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     failures: int = 0  # failed calls since the server's start
 
+    @property
+    def is_on_engine(self) -> bool:
+        return self.engine != "raft"
+
+    def statistics(self) -> dict[str, dict[str, str]]:
+        """The block "log_engine" of the agent's `Stats`; there is none on Raft."""
+        block = {name: str(value) for name, value in msgspec.structs.asdict(self).items()}
+        block["available"] = block["available"].lower()
+        return {"log_engine": block} if self.is_on_engine else {}
+
     def public(self) -> LogStatus:
         """The part that each client learns from errors. A problem may name hosts and users."""
         return LogStatus(self.engine, self.available)

@@ -14,7 +14,14 @@ from registry.raft.membership import ConfigChange, Promote, Remove, next_configu
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.shell.reports import FollowerView
 from registry.server import autopilot
-from registry.server.autopilot import DEFAULT_SETTINGS, Autopilot, Outlook, is_healthy, next_removal
+from registry.server.autopilot import (
+    DEFAULT_SETTINGS,
+    Autopilot,
+    Outlook,
+    failure_tolerance,
+    is_healthy,
+    next_removal,
+)
 from registry.server.members import servers_of
 from registry.state.operator import AutopilotSettings
 from registry.values.members import Member, MemberStatus
@@ -165,6 +172,13 @@ class TestHealth:
         report = some.autopilot.report()
         assert report.failure_tolerance == expected
         assert report.healthy is not bool(ill)
+
+    @pytest.mark.parametrize(("ill", "expected"), [("", 2), ("b", 1), ("bc", 0)])
+    def test_one_voter_is_enough_on_an_engine(self, ill: str, expected: int) -> None:
+        some = cluster("abc", "xy")
+        for name in ill:
+            some.member(name, FAILED)
+        assert failure_tolerance(some.autopilot.report().servers, "etcd") == expected
 
     async def test_the_report(self) -> None:
         some = cluster("ab", "c")

@@ -8,9 +8,10 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from registry.errors import PermissionDenied, RegistryError, Rejected, TimedOut
+from registry.acl.rights import NO_RIGHTS
+from registry.errors import EngineUnavailable, PermissionDenied, RegistryError, Rejected, TimedOut
 from registry.raft.membership import Seal
-from registry.raft.shell.reports import FollowerView
+from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.server.rpc.calls import FactsCall, MigrateCall, MovedCall, SealCall
 from registry.testing.memory_engine import MemoryEngine
 from support.servers import LocalCluster, cluster_of, until
@@ -90,3 +91,12 @@ async def test_a_stranger_cannot_make_a_server_open_a_log(cluster: LocalCluster)
         with pytest.raises(PermissionDenied):
             await each.server.ask(SealCall(Seal(based_on=1, engine="one", name="guessed")))
     assert not cluster.engines["one"].logs
+
+
+async def test_only_operators_read_why_an_engine_fails(cluster: LocalCluster) -> None:
+    leader = await cluster.leader()
+    await leader.server.ask(MigrateCall(to="one"))
+    leader.driver.engine_health.failed(EngineUnavailable("one", "db.example refuses"))
+    facts = await leader.server.ask(FactsCall())
+    assert facts.log.problem == "db.example refuses"
+    assert FactsCall().visible(NO_RIGHTS, facts).log == LogStatus("one", available=False)

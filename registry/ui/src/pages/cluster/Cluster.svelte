@@ -2,9 +2,11 @@
   import { agent } from "../../lib/agent.svelte";
   import { get } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
+  import { askEngine, logText } from "../../lib/log";
   import { router } from "../../lib/router.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import Engine from "./Engine.svelte";
   import type { Member } from "./member";
   import Members from "./Members.svelte";
   import Plot from "./Plot.svelte";
@@ -23,6 +25,8 @@
   const askMembers = async () => (await get<Member[] | null>("/v1/agent/members")).value ?? [];
   const members = new Latest(askMembers, MEMBERS_MS);
 
+  const log = new Latest((signal) => askEngine({ signal }), SAMPLE_MS);
+
   const samples = new Latest<Sample[]>(async (signal, before = []) => {
     const { value } = await get<Cluster>("/v1/internal/ui/cluster", {}, { signal });
     return [...before.slice(1 - SAMPLES_MAX), { atS: Date.now() / 1000, cluster: value }];
@@ -36,9 +40,10 @@
 <div class="head"><h1>{t("title")}</h1></div>
 <div class="stack">
   <Denied />
+  {#if log.value}<Engine log={log.value} />{/if}
   {#if cluster}
-    {#if !cluster.Leader}<Notice kind="bad" title={t("noLeader")}>{t("noLeaderAbout")}</Notice>{/if}
-    <Servers {cluster} />
+    {#if !cluster.Leader}<Notice kind="bad" title={t("noLeader")}>{log.value ? logText("downAbout") : t("noLeaderAbout")}</Notice>{/if}
+    <Servers {cluster} isOnEngine={!!log.value} />
     <div class="columns">
       {#if followers.length}
         <Plot title={t("lagPlot")} {times} lines={followers.map((server) => ({ name: server.Name, values: lags(samples.value ?? [], server.ID) }))} />

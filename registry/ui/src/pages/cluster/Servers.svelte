@@ -7,10 +7,10 @@
   import { tolerance } from "./servers";
   import { t } from "./words";
 
-  const { cluster }: { cluster: Cluster } = $props();
+  const { cluster, isOnEngine }: { cluster: Cluster; isOnEngine: boolean } = $props();
 
   const servers = $derived(cluster.Servers.toSorted((a, b) => collator.compare(a.Name, b.Name)));
-  const may = $derived(tolerance(cluster));
+  const may = $derived(tolerance(cluster, isOnEngine));
 
   let successor = $state.raw<Server | null>(null);
   let isAsking = $state(false);
@@ -32,7 +32,7 @@
 <section class="card">
   <header>
     <h2>{t("servers")}</h2>
-    <span class="faint small">{t("term", { term: cluster.Term })}</span>
+    {#if !isOnEngine}<span class="faint small">{t("term", { term: cluster.Term })}</span>{/if}
     <span class={["small push", may ? "faint" : "warn"]}>{may ? t("tolerance", { n: may }) : t("noTolerance")}</span>
   </header>
   <!-- svelte-ignore a11y_no_noninteractive_tabindex: it scrolls -->

@@ -28,11 +28,11 @@ export interface Sample {
   cluster: Cluster;
 }
 
-/** How many servers may fail before there is no majority of voters. */
-export function tolerance({ Servers }: Cluster): number {
+/** How many servers may fail before writes stop. Raft needs a majority of the voters, an engine one. */
+export function tolerance({ Servers }: Cluster, isOnEngine: boolean): number {
   const voters = Servers.filter((server) => server.Voter);
-  const majority = Math.floor(voters.length / 2) + 1;
-  return Math.max(0, voters.filter((server) => server.Healthy).length - majority);
+  const needed = isOnEngine ? 1 : Math.floor(voters.length / 2) + 1;
+  return Math.max(0, voters.filter((server) => server.Healthy).length - needed);
 }
 
 /** Returns a server's lag in entries, for each sample. */

@@ -30,7 +30,7 @@
     {#if found.length}<TroubleList {found} />{/if}
     <div class="side">
       {#if now.summary && !isEmpty}<Changes changes={now.summary.Changes} />{/if}
-      {#if now.servers}<Servers servers={now.servers} />{/if}
+      {#if now.servers}<Servers servers={now.servers} log={now.log} />{/if}
     </div>
     {#if router.place.datacenter === agent.datacenter}
       <div class="panels"><Panels page="overview" /></div>

@@ -1,10 +1,11 @@
 <script lang="ts">
+  import { logText, type LogStatus } from "../../lib/log";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
   import type { Server, Servers } from "./state.svelte";
   import { t } from "./words";
 
-  const { servers }: { servers: Servers } = $props();
+  const { servers, log }: { servers: Servers; log: LogStatus | null | undefined } = $props();
 
   const list = $derived(Object.values(servers.Servers).sort((a, b) => collator.compare(a.Name, b.Name)));
 
@@ -27,6 +28,13 @@
         <span class={["role", !server.Healthy && "unhealthy"]}>{role(server)}</span>
       </li>
     {/each}
+    {#if log}
+      <li>
+        <i class:bad={!log.Available} aria-hidden="true"></i>
+        <span class="cut">{logText("title", { engine: log.Engine })}</span>
+        <span class={["role", !log.Available && "unhealthy"]}>{logText(log.Available ? "available" : "unavailable")}</span>
+      </li>
+    {/if}
   </ul>
 </section>
 

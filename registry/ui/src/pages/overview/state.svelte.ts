@@ -5,6 +5,7 @@ import { SvelteMap } from "svelte/reactivity";
 import { ApiError, get, isDenied } from "../../lib/api";
 import { connection } from "../../lib/connection.svelte";
 import { grouped } from "../../lib/groups";
+import { askEngine, type LogStatus } from "../../lib/log";
 import { follow } from "../../lib/stream.svelte";
 
 export interface Check {
@@ -39,6 +40,7 @@ export interface Servers {
   FailureTolerance: number;
   Servers: Record<string, Server>;
   Leader: string;
+  Log?: LogStatus;
 }
 
 /** Flapping checks and settings that need a restart. */
@@ -67,11 +69,14 @@ export class Now {
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
   noticed = $state.raw<Noticed | null>(null);
+  /** Undefined on Raft, and null if unknown. */
+  log = $state.raw<LogStatus | null>();
   /** The error text while the servers do not answer. */
   outage = $state("");
 
   /** Nodes that the stream updated during a load. The load must not overwrite them. */
   #fresh = new Set<string>();
+  #isOpen = true;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
   constructor() {
@@ -93,7 +98,10 @@ export class Now {
       void connection.condition;
       untrack(() => void this.#count());
     });
-    $effect(() => () => clearTimeout(this.#timer));
+    $effect(() => () => {
+      this.#isOpen = false;
+      clearTimeout(this.#timer);
+    });
   }
 
   #take(node: string, checks: Check[]): void {
@@ -130,10 +138,16 @@ export class Now {
     if (this.areServersHidden) this.servers = null;
     if (servers.status === "fulfilled") {
       this.servers = servers.value.value;
+      this.log = this.servers.Log;
       this.outage = "";
     } else if (servers.reason instanceof ApiError && servers.reason.status >= 500) {
       this.outage = servers.reason.message;
+      this.log ??= null;
+      this.log = await askEngine().catch(() => null);
     }
-    this.#timer = undefined;
+    // The stream does not report the end of a failure that the leader has survived.
+    const isRepeated = this.log?.Available === false && this.#isOpen;
+    if (isRepeated) clearTimeout(this.#timer);
+    this.#timer = isRepeated ? setTimeout(() => void this.#count(), PAUSE_MS) : undefined;
   }
 }

@@ -2,6 +2,7 @@
 
 import { grouped } from "../../lib/groups";
 import { worst } from "../../lib/health";
+import { logText } from "../../lib/log";
 import { router } from "../../lib/router.svelte";
 import { collator } from "../../lib/shown";
 import type { IconName } from "../../parts/Icon.svelte";
@@ -37,10 +38,15 @@ export function troubles(now: Now): Trouble[] {
   ];
 }
 
-function fromServers({ servers, outage }: Now): Trouble[] {
+function fromServers({ servers, outage, log }: Now): Trouble[] {
   const base = { tone: "critical", icon: "cluster", address: router.to("cluster"), lines: [] } as const;
+  if (log && !log.Available) {
+    const lines = [log.Problem, logText("downAbout")].map((text) => ({ id: text, name: "", text, index: 0 }));
+    return [{ ...base, id: "engine", title: logText("down", { engine: log.Engine }), about: "", lines }];
+  }
   if (outage || (servers && !servers.Leader)) {
-    return [{ ...base, id: "leader", title: t("noLeader"), about: t("noLeaderAbout"), lines: [] }];
+    const about = log === null ? outage : log ? logText("downAbout") : t("noLeaderAbout");
+    return [{ ...base, id: "leader", title: t("noLeader"), about, lines: [] }];
   }
   return Object.values(servers?.Servers ?? {})
     .filter((server) => !server.Healthy)

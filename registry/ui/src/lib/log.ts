@@ -1,0 +1,41 @@
+/** The engine that keeps the replicated log, and the texts about it. */
+
+import { get } from "./api";
+import { words } from "./words";
+
+export interface LogStatus {
+  Engine: string;
+  Available: boolean;
+  Name: string;
+  Epoch: number;
+  Problem: string;
+}
+
+/** Returns undefined on Raft. Works without a leader. */
+export async function askEngine(init: RequestInit = {}): Promise<LogStatus | undefined> {
+  const { value } = await get<LogStatus>("/v1/operator/log", {}, init);
+  return value.Engine === "raft" ? undefined : value;
+}
+
+export const logText = words(
+  {
+    title: "Log engine: {engine}",
+    available: "Available",
+    unavailable: "Unavailable",
+    about: "The engine stores each write and decides which server leads. One voting server is enough.",
+    name: "Log",
+    epoch: "Epoch {epoch}",
+    down: "The log engine {engine} is unavailable",
+    downAbout: "Nothing can be written unless a voting server reaches the engine. Stale reads still work.",
+  },
+  {
+    title: "日志引擎：{engine}",
+    available: "可用",
+    unavailable: "不可用",
+    about: "引擎保存每次写入，并决定由哪台服务器担任领导者。只需一台有投票权的服务器即可运行。",
+    name: "日志",
+    epoch: "纪元 {epoch}",
+    down: "日志引擎 {engine} 不可用",
+    downAbout: "只有当有投票权的服务器能连接引擎时才能写入。stale 读取仍然可用。",
+  },
+);

@@ -1,0 +1,41 @@
+"""An agent process with the log engine "switched", which fails while the file `down` exists."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from registry.testing.process import AgentProcess
+
+_PLUGIN = """
+from pathlib import Path
+
+from registry.hooks import LogEngine, hookimpl
+from registry.testing.memory_engine import LogInMemory
+
+class Log(LogInMemory):
+    async def claim(self, holder, ttl_s):
+        fail_if_down()
+        return await super().claim(holder, ttl_s)
+
+    async def read(self, first):
+        fail_if_down()
+        return await super().read(first)
+
+def fail_if_down():
+    if (Path(__file__).parents[1] / "down").exists():
+        raise ConnectionError("db.example refuses")
+
+@hookimpl
+def registry_log_engines():
+    logs = {}
+    return [LogEngine(name="switched", open=lambda settings, name: logs.setdefault(name, Log()))]
+"""
+
+
+def agent_with_engine(directory: Path, **config: object) -> AgentProcess:
+    plugins = directory / "engine"
+    plugins.mkdir()
+    (plugins / "switched.py").write_text(_PLUGIN)
+    config["performance"] = {"rpc_hold_timeout": "1s"}
+    arguments = ("-dev", "-ui", f"-plugin-dir={plugins}")
+    return AgentProcess(directory, arguments=arguments, config=config)

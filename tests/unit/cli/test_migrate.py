@@ -1,0 +1,75 @@
+"""`operator migrate`, and what the other commands and endpoints say about a log engine."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.client import ApiError
+from registry.testing.command_line import Outcome, RunCommand, Stub
+from registry.testing.process import wait_until
+from support.switched_engine import agent_with_engine
+
+WITH_LOG = ("operator/raft/configuration", "operator/autopilot/health", "operator/autopilot/state")
+
+
+def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
+    with agent_with_engine(tmp_path, telemetry={"prometheus_retention_time": "1m"}) as agent:
+
+        def run(command: str, *words: str) -> Outcome:
+            return cli(*command.split(), f"-http-addr={agent.http_address}", *words)
+
+        def get(path: str) -> Any:
+            return agent.client.get(f"/v1/{path}").json()
+
+        def metrics() -> str:
+            return agent.client.get("/v1/agent/metrics", {"format": "prometheus"}).text
+
+        assert "log_engine" not in metrics() + run("info").out
+        assert "cannot migrate to nothing: server" in run("operator migrate -to=nothing").err
+        assert "is now on switched" in run("operator migrate -to=switched").out
+        assert "is already on switched" in run("operator migrate -to=switched").out
+        log = get("operator/log")
+        assert [get(path)["Log"] for path in WITH_LOG] == [log] * 3
+        assert "switched is available" in run("operator raft list-peers").err
+        assert "log_engine_available 1" in metrics()
+
+        (tmp_path / "down").touch()
+        wait_until(lambda: not get("status/leader"), "the leader resigns")
+        assert "db.example refuses" in run("operator raft list-peers").err
+        assert "problem = ConnectionError: db.example refuses" in run("info").out
+        assert "log_engine_available 0" in metrics()
+        with pytest.raises(ApiError, match="No cluster leader: the log engine switched is unavail"):
+            get("operator/autopilot/health")
+        (tmp_path / "down").unlink()
+        wait_until(lambda: get("status/leader"), "a leader")
+
+        back = run("operator migrate -to=raft")
+        assert f'You may now delete the old log "{log["Name"]}" from switched.' in back.out
+        assert not any("Log" in get(path) for path in WITH_LOG)
+        assert "log_engine_in_use 0" in metrics()
+
+        for to in ("switched", "raft", "switched"):  # terms above 2 ** 32
+            assert run("operator migrate", f"-to={to}").status == 0
+        file = str(tmp_path / "backup.snap")
+        assert run("snapshot save", file).status == run("snapshot restore", file).status == 0
+        assert "5000000002" in run("snapshot inspect", file).out.split()
+
+
+def test_the_old_log_stays_while_a_server_is_behind(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/operator/log", {"Engine": "etcd", "Name": "old"})
+    stub.answer("PUT /v1/operator/migrate", {"Name": "", "ServersBehind": ["b", "c"]})
+    assert cli("operator", "migrate", "-to=raft") == (
+        2,
+        "Checking all servers, then moving from etcd to raft...\n"
+        "The log is now on raft.\n"
+        "These servers have not confirmed it: b, c. Repeat this command to ask again.\n"
+        'Once they have, you may delete the old log "old" from etcd.\n',
+        "",
+    )
+
+
+def test_the_engine_must_be_named(cli: RunCommand) -> None:
+    assert "-to is required" in cli("operator", "migrate").err
