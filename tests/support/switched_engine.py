@@ -36,6 +36,6 @@ def agent_with_engine(directory: Path, **config: object) -> AgentProcess:
     plugins = directory / "engine"
     plugins.mkdir()
     (plugins / "switched.py").write_text(_PLUGIN)
-    config["performance"] = {"rpc_hold_timeout": "1s"}
+    config.setdefault("performance", {"rpc_hold_timeout": "1s"})
     arguments = ("-dev", "-ui", f"-plugin-dir={plugins}")
     return AgentProcess(directory, arguments=arguments, config=config)

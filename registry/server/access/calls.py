@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from registry.acl.rights import NO_RIGHTS, Rights
-from registry.errors import NotLeader, RegistryError, TokenNotFound
+from registry.errors import NoLeader, NotLeader, RegistryError, TokenNotFound
 from registry.server.answers import ANSWERS
 from registry.server.bootstrap import ANSWER_TIMEOUT_S
-from registry.server.rpc.calls import Call, LeaderCall, LeavingCall, RemoveCall
+from registry.server.rpc.calls import Call, FactsCall, LeaderCall, LeavingCall, RemoveCall
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import ReadOptions
 
@@ -23,7 +23,13 @@ T = TypeVar("T")
 
 async def answer_checked(server: Server, gate: Gate, call: Call[T], token: str) -> T:
     """Answer a call if the token allows it. Raises `PermissionDenied`, `NotLeader`."""
-    rights = await _current_rights(server, gate, call, token)
+    try:
+        rights = await _current_rights(server, gate, call, token)
+    except (NoLeader, NotLeader):
+        if not isinstance(call, FactsCall) or server.driver.leader_id:
+            raise
+        # The leader was lost meanwhile, and an operator needs these facts to learn why.
+        rights = await _current_rights(server, gate, call, token)
     if not (isinstance(call, RemoveCall) and not token and await _is_leaving(server, call)):
         call.authorize(rights, server.machine.reader)
     return call.visible(rights, await ANSWERS[type(call)](server, call))

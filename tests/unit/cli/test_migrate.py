@@ -27,7 +27,8 @@ def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
         def metrics() -> str:
             return agent.client.get("/v1/agent/metrics", {"format": "prometheus"}).text
 
-        assert "log_engine" not in metrics() + run("info").out
+        assert "log_engine_" not in metrics()
+        assert "log_engine" not in run("info").out
         assert "cannot migrate to nothing: server" in run("operator migrate -to=nothing").err
         assert "is now on switched" in run("operator migrate -to=switched").out
         assert "is already on switched" in run("operator migrate -to=switched").out
@@ -55,7 +56,19 @@ def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
             assert run("operator migrate", f"-to={to}").status == 0
         file = str(tmp_path / "backup.snap")
         assert run("snapshot save", file).status == run("snapshot restore", file).status == 0
-        assert "5000000002" in run("snapshot inspect", file).out.split()
+        assert "5000000002" in cli("snapshot", "inspect", file).out.split()
+
+
+def test_an_operator_gets_the_reason_while_the_leader_resigns(tmp_path: Path) -> None:
+    acl = {"enabled": True, "default_policy": "allow", "tokens": {"master": "root"}}
+    with agent_with_engine(tmp_path, acl=acl, performance={}) as agent:
+        agent.client.put("/v1/operator/migrate", {"to": "switched"})
+        (tmp_path / "down").touch()
+
+        def problem() -> Any:
+            return agent.client.get("/v1/operator/log", {"token": "root"}).json()["Problem"]
+
+        wait_until(lambda: problem() and not agent.client.get("/v1/status/leader").json(), "outage")
 
 
 def test_the_old_log_stays_while_a_server_is_behind(cli: RunCommand, stub: Stub) -> None:

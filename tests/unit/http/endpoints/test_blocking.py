@@ -93,6 +93,7 @@ NEVER_WAIT = {
     "/v1/operator/autopilot/configuration",
     "/v1/operator/autopilot/health",
     "/v1/operator/autopilot/state",
+    "/v1/operator/log",
     "/v1/operator/raft/configuration",
     "/v1/query/{name}/execute",
     "/v1/query/{name}/explain",
