@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import table
+from registry.errors import RegistryError
 from registry.goflags import Flag, boolean, unsigned
 
 NO_CLIENT = "Error initializing client"
@@ -18,7 +20,7 @@ LOG_PATH = "/v1/operator/log"
 @command("operator raft list-peers [options]", no_client=NO_CLIENT)
 def list_peers(call: Invocation) -> None:
     """Lists the servers in the Raft configuration, with the leader and the voters. If a log engine
-    replaces Raft, its state follows on standard error.
+    replaces Raft, its state follows on standard error: on a terminal, or if the engine fails.
     """
     with fails_as("Error getting peers: Failed to retrieve raft configuration"):
         found = call.client.get("/v1/operator/raft/configuration").json()
@@ -29,12 +31,18 @@ def list_peers(call: Invocation) -> None:
         version = server["ProtocolVersion"] or "<=1"
         rows.append([server["Node"], server["ID"], server["Address"], state, voter, version])
     print(table(rows), flush=True)
-    if log := found.get("Log"):
+    with suppress(RegistryError):  # older agents lack the endpoint
+        _describe_engine(call.client.get(LOG_PATH).json())
+
+
+def _describe_engine(log: Any) -> None:
+    """Scripts get the same output as on Raft, as long as the engine works."""
+    if log["Engine"] != "raft" and (sys.stderr.isatty() or not log["Available"]):
         state = "available." if log["Available"] else f"unavailable: {log['Problem']}"
         print(
             f"\nThe log engine {log['Engine']} is {state}\n"
             "It stores each write and decides which voter leads, so one voter is enough.",
-            file=sys.stderr,  # scripts read the table
+            file=sys.stderr,
         )
 
 

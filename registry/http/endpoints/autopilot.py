@@ -64,10 +64,10 @@ class ServerHealthObject(View, frozen=True):
     stable_since_ms: str
 
 
-class AutopilotHealthObject(WithLogStatus):
-    Healthy: bool
-    FailureTolerance: int
-    Servers: list[ServerHealthObject]
+class AutopilotHealthObject(View, frozen=True):
+    healthy: bool
+    failure_tolerance: int
+    servers: list[ServerHealthObject]
 
 
 @derived_from(ServerHealthObject, "leader", "voter", **_TIMES)
@@ -160,12 +160,7 @@ def _read_setting(name: str, value: Any, field: msgspec.structs.FieldInfo) -> An
 async def autopilot_health(request: ApiRequest) -> ApiResponse:
     """Return the health of the servers."""
     report = await request.agent.backend.ask(AutopilotCall())
-    body: AutopilotHealthObject = {
-        "Healthy": report.healthy,
-        "FailureTolerance": report.failure_tolerance,
-        "Servers": list(map(server_health, report.servers)),
-        **log_field(report.log),
-    }
+    body = AutopilotHealthObject.of(report, servers=list(map(server_health, report.servers)))
     return json_response(body, status=200 if report.healthy else 429)
 
 

@@ -9,7 +9,7 @@ from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
 from registry.http.operations import BOOLEAN, Answer, Parameter, Refusal
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
-from registry.http.shapes.log_status import LogStatusObject, WithLogStatus, log_field
+from registry.http.shapes.log_status import LogStatusObject
 from registry.http.targets import denial_first
 from registry.server.rpc.calls import FactsCall, MigrateCall, RemoveCall, TransferCall
 from registry.state.catalog.queries import CountUsage, Usage
@@ -49,7 +49,7 @@ class RaftServerObject(TypedDict):
     Voter: bool
 
 
-class RaftConfigurationObject(WithLogStatus):
+class RaftConfigurationObject(TypedDict):
     Servers: list[RaftServerObject]
     Index: int
 
@@ -87,11 +87,7 @@ async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     (await request.agent.rights()).validate("operator", "", "read")
     # Consul shows 0 for the configuration with which a cluster starts; here that is entry 1.
     index = facts.configuration_index
-    return {
-        "Servers": facts.configuration,
-        "Index": index if index > 1 else 0,
-        **log_field(facts.log),
-    }
+    return {"Servers": facts.configuration, "Index": index if index > 1 else 0}
 
 
 @routes.delete("/v1/operator/raft/peer", DATACENTER, _ID, _ADDRESS, *_NO_PEER.values())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -11,8 +12,6 @@ from registry.client import ApiError
 from registry.testing.command_line import Outcome, RunCommand, Stub
 from registry.testing.process import wait_until
 from support.switched_engine import agent_with_engine
-
-WITH_LOG = ("operator/raft/configuration", "operator/autopilot/health", "operator/autopilot/state")
 
 
 def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
@@ -33,8 +32,10 @@ def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
         assert "is now on switched" in run("operator migrate -to=switched").out
         assert "is already on switched" in run("operator migrate -to=switched").out
         log = get("operator/log")
-        assert [get(path)["Log"] for path in WITH_LOG] == [log] * 3
-        assert "switched is available" in run("operator raft list-peers").err
+        assert get("operator/autopilot/state")["Log"] == log
+        assert not run("operator raft list-peers").err
+        with patch("sys.stderr.isatty", return_value=True):
+            assert "switched is available" in run("operator raft list-peers").err
         assert "log_engine_available 1" in metrics()
 
         (tmp_path / "down").touch()
@@ -49,7 +50,7 @@ def test_there_and_back_with_an_outage(cli: RunCommand, tmp_path: Path) -> None:
 
         back = run("operator migrate -to=raft")
         assert f'You may now delete the old log "{log["Name"]}" from switched.' in back.out
-        assert not any("Log" in get(path) for path in WITH_LOG)
+        assert "Log" not in get("operator/autopilot/state")
         assert "log_engine_in_use 0" in metrics()
 
         for to in ("switched", "raft", "switched"):  # terms above 2 ** 32
