@@ -16,6 +16,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from queue import SimpleQueue
 
 from registry.raft.core import RaftCore
@@ -27,6 +28,21 @@ from registry.tasks import wait_despite_cancellation
 
 def must_sync(ready: Ready) -> bool:
     return bool(ready.hard_state or ready.entries or ready.snapshot)
+
+
+class SyncThread:
+    """Runs jobs in order. A daemon thread, so that a hanging disk does not delay the exit."""
+
+    def __init__(self) -> None:
+        self._jobs: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        #: Adds a job; None ends the thread.
+        self.submit = self._jobs.put
+        threading.Thread(target=self._work, name="raft-sync", daemon=True).start()
+
+    def _work(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed already, so nothing waits for a report
+            while (job := self._jobs.get()) is not None:
+                job()
 
 
 class GroupCommit:
@@ -43,8 +59,7 @@ class GroupCommit:
         self._wake = wake
         self._unsynced: deque[Ready] = deque()  # in token order
         self._syncing = False
-        self._wanted: SimpleQueue[int | None] = SimpleQueue()  # tokens to sync; None: stop
-        self._thread_ended: asyncio.Future[None] | None = None
+        self._thread: SyncThread | None = None
         self._synced: int | None = None
         self._failure: BaseException | None = None
 
@@ -54,15 +69,16 @@ class GroupCommit:
         return not self._unsynced
 
     def begin(self) -> None:
-        ended = self._thread_ended = asyncio.get_running_loop().create_future()
-        # A daemon thread, so that a hanging disk does not keep the process from ending.
-        threading.Thread(target=self._sync, args=(ended,), name="raft-sync", daemon=True).start()
+        self._report = asyncio.get_running_loop().call_soon_threadsafe
+        self._thread = SyncThread()
 
     async def end(self) -> None:
         """Stop the thread, and wait for a running sync: the store may be closed afterwards."""
-        if self._thread_ended is not None:
-            self._wanted.put(None)
-            await wait_despite_cancellation(self._thread_ended)
+        if self._thread is not None:
+            ended = asyncio.get_running_loop().create_future()
+            self._thread.submit(lambda: self._report(ended.set_result, None))
+            self._thread.submit(None)
+            await wait_despite_cancellation(ended)
 
     def write(self, ready: Ready, core: RaftCore) -> None:
         """Write `ready` without waiting for a sync. Its promises are sent once it is durable."""
@@ -96,23 +112,19 @@ class GroupCommit:
 
     def _start_sync(self) -> None:
         if not self._syncing:
-            assert self._thread_ended is not None
+            assert self._thread is not None
             self._syncing = True
             self.syncs += 1
-            self._wanted.put(self._unsynced[-1].token)
+            self._thread.submit(partial(self._sync, self._unsynced[-1].token))
 
-    def _sync(self, ended: asyncio.Future[None]) -> None:
-        """The thread: sync on request. It ends after a failure, as a sync is never retried."""
-        report = ended.get_loop().call_soon_threadsafe
+    def _sync(self, token: int) -> None:
+        """Runs in the thread. After a failure `_syncing` stays set, as a sync is never retried."""
         error: BaseException | None = None
-        with suppress(RuntimeError):  # the loop is closed already, so nothing waits for a report
-            while error is None and (token := self._wanted.get()) is not None:
-                try:
-                    self._parts.store.sync()
-                except BaseException as raised:  # the server must stop, whatever the error is
-                    error = raised
-                report(self._on_synced, token, error)
-            report(ended.set_result, None)
+        try:
+            self._parts.store.sync()
+        except BaseException as raised:  # the server must stop, whatever the error is
+            error = raised
+        self._report(self._on_synced, token, error)
 
     def _on_synced(self, token: int, error: BaseException | None) -> None:
         if error is None:
