@@ -28,7 +28,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 .DEFAULT_GOAL := help
 .PHONY: help run test test-lowest constraints check lint types layers format clean \
 	ui ui-types ui-fresh \
-	campaign crash-campaign catch-up-campaign conformance-campaign failover-campaign \
+	campaign simulate crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
 	engine-campaign engine-conformance-campaign \
@@ -125,6 +125,10 @@ bench: $(VENV)/.run  ## speed and growth, with a picture in build/bench; VS=cons
 
 campaign: $(VENV)/.test  ## a long run of the consensus simulation (CAMPAIGN_RUNS=20000)
 	PYTHONPATH=tests $(BIN)/python -m support.campaign --runs $(CAMPAIGN_RUNS)
+
+simulate: $(VENV)/.test  ## whole agents under faults, on a virtual clock (SEEDS=0- MINUTES=10 SIMULATE_ARGS=--help)
+	PYTHONPATH=tests $(BIN)/python -m simulation --seeds $(or $(SEEDS),0-) --minutes $(or $(MINUTES),10) \
+		--counts $(SIMULATE_ARGS)
 
 crash-campaign: $(VENV)/.test  ## kill -9 at 200 random moments under a write load
 	REGISTRY_CRASH_ROUNDS=200 $(BIN)/python -m pytest tests/cluster/test_crash.py -s

@@ -272,7 +272,7 @@ class EndlessLeadership(Leadership):
 
     __slots__ = ()
     is_over = False
-    term = property(lambda self: self._core.term, lambda self, term: None)  # type: ignore[assignment]
+    term = property(lambda self: self._core.term, lambda self, term: None)
 
 
 def test_a_snapshot_transfer_that_outlives_its_leadership_is_noticed(

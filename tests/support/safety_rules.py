@@ -235,14 +235,14 @@ RULES = {
 
 
 @contextmanager
-def without(*rules: str) -> Iterator[None]:
+def without(*rules: str, table: dict[str, Rule] = RULES) -> Iterator[None]:
     """Leave out `rules` in all cores of this process until the block, or the decorated test, ends.
 
     Raises `LookupError` if an edit does not fit the source of the core any more.
     """
     sources: dict[Any, str] = {}
     for rule in rules:
-        for function, snippet, replacement in RULES[rule].edits:
+        for function, snippet, replacement in table[rule].edits:
             source = sources.get(function) or textwrap.dedent(inspect.getsource(function))
             if (count := source.count(snippet)) != 1:
                 raise LookupError(

@@ -1,0 +1,1 @@
+"""Runs whole agents on a virtual clock, with faults, from one seed. Start at `README.md`."""

@@ -1,0 +1,9 @@
+"""Rules that hold whatever the workload is. Each run has all of them."""
+
+from simulation.checks.base import Check
+from simulation.checks.leaders import Leaders
+from simulation.checks.logs import Logs
+from simulation.checks.recovery import Recovery
+from simulation.checks.replicas import Replicas
+
+CHECKS: list[type[Check]] = [Leaders, Replicas, Logs, Recovery]

@@ -1,0 +1,30 @@
+"""The events that a check can observe."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from registry.raft.messages import Entry
+from registry.raft.ready import RoleChange
+from simulation.cluster.agent import Agent
+from simulation.cluster.cluster import Cluster
+
+
+class Check:
+    """Overrides the methods that it needs, and calls `cluster.fail`. It changes no agent."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+
+    def role_changed(self, server: Agent, change: RoleChange) -> None:
+        """The server has a new role or a new leader."""
+
+    def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
+        """The server has applied these entries; after a crash, perhaps for the second time."""
+
+    def logged(self, host: str, record: logging.LogRecord) -> None:
+        """An agent has logged a warning or an error."""
+
+    async def verify(self) -> None:
+        """All faults have ended."""

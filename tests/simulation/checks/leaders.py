@@ -1,0 +1,42 @@
+"""A term has at most one leader, which has all entries that earlier terms ever commit."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from registry.raft.messages import Entry
+from registry.raft.ready import RaftRole, RoleChange
+from simulation.checks.base import Check
+from simulation.cluster.agent import Agent
+from simulation.cluster.cluster import Cluster
+
+
+class Leaders(Check):
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._leaders: dict[int, tuple[str, int]] = {}  # term -> name, last index at the election
+        self._highest = 0, 0  # index and term of the highest applied entry
+
+    def role_changed(self, server: Agent, change: RoleChange) -> None:
+        if change.role is not RaftRole.LEADER:
+            return
+        engine = server.driver.configuration.segment.engine or "raft"
+        self.cluster.note(f"leader on {engine}", f"{server.name} term={change.term}")
+        if change.term in self._leaders:
+            other = self._leaders[change.term][0]
+            self.cluster.fail("one leader", f"{other} and {server.name} lead term {change.term}")
+        self._leaders[change.term] = server.name, server.driver.last_index
+        self._validate_complete()
+        self.cluster.stirred.set()  # an old leader may not know yet
+
+    def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
+        if entries[-1].index > self._highest[0]:
+            self._highest = entries[-1].index, entries[-1].term
+            self._validate_complete()
+
+    def _validate_complete(self) -> None:
+        index, written_in = self._highest
+        for term, (name, last_index) in self._leaders.items():
+            if term > written_in and last_index < index:
+                detail = f"{name} began term {term} without entry {index} of term {written_in}"
+                self.cluster.fail("leader completeness", detail)

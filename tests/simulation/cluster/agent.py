@@ -1,0 +1,124 @@
+"""A host that runs a production `AgentNode`, and reports the server's steps to the checks."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+from registry import builtins
+from registry.agent.node import AgentNode, FrontEnds
+from registry.agent.process.logs import LogTap
+from registry.agent.process.startup import AgentStartup
+from registry.agent.server_or_client import AgentRole, ServerRole
+from registry.config.flags import AgentFlags
+from registry.config.loading import load_flags
+from registry.config.settling import HostFacts
+from registry.dns import DnsServer
+from registry.http.server import HttpServer
+from registry.http.shapes.catalog_views import show_record
+from registry.http.shapes.watch_data import render_watch
+from registry.plugins import Plugins
+from registry.plugins.record import BUILTIN
+from registry.raft.messages import Entry
+from registry.raft.ready import RoleChange
+from registry.raft.shell.driver import RaftDriver
+from simulation.cluster import plugin
+from simulation.cluster.store import SimulatedStore, StoreDisk
+from simulation.world.files import ROOT
+from simulation.world.host import Host
+from simulation.world.process import Process
+
+if TYPE_CHECKING:
+    from simulation.cluster.cluster import Cluster
+
+_FRONT_ENDS = FrontEnds((HttpServer, DnsServer), render_watch, show_record)
+
+#: Two clocks may differ by twice this much; leases allow for 15 %.
+_DRIFT_MAX = 0.05
+
+
+@cache
+def _plugins() -> Plugins:
+    plugins = Plugins()
+    plugins.add(BUILTIN, builtins, source=BUILTIN)
+    plugins.add("simulation", plugin, source=BUILTIN)
+    plugins.configure({})
+    return plugins
+
+
+@cache
+def _startup(keys: str) -> AgentStartup:
+    flags = AgentFlags(values=json.loads(keys))
+    return AgentStartup(flags, _plugins(), load_flags(flags, _plugins(), host=HostFacts("host")))
+
+
+class Agent(Host):
+    """`process`, `node`, `store` and `driver` belong to the latest start."""
+
+    process: Process
+    node: AgentNode
+    store: SimulatedStore
+    driver: RaftDriver
+
+    def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
+        rate = 1 + cluster.chance.uniform(-_DRIFT_MAX, _DRIFT_MAX)
+        super().__init__(cluster.network, name, ip, rate)
+        self.cluster, self.disk = cluster, StoreDisk()
+        #: The configuration of the next start.
+        self.keys = {"node_name": name, "data_dir": f"{ROOT}/data", **keys}
+
+    @property
+    def is_running(self) -> bool:
+        return not self.process.is_paused and hasattr(self, "node") and self.node.running.is_set()
+
+    def start(self) -> None:
+        self.has_power = True
+        self.process = Process(self)
+        self.task = self.process.spawn(self._run())
+
+    def crash(self, *, loses_power: bool) -> None:
+        self.scheduler.note("power lost" if loses_power else "killed", self.name)
+        self.has_power = not loses_power
+        self.process.kill()
+        self.scheduler.counts["unsynced batches lost"] += self.disk.crash(self.chance)
+        if loses_power:
+            self.scheduler.counts["unsynced files cut"] += self.files.lose_power(self.chance)
+
+    async def _run(self) -> None:
+        keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
+        self.node = _ObservedNode(_startup(json.dumps(keys)), _FRONT_ENDS, LogTap())
+        self.node.agent = self
+        await self.node.run()
+        self.process.kill()
+
+    def observe(self, driver: Any) -> None:
+        """Call the checks after these methods. Nothing else knows the driver's private names."""
+        self.driver, machine, checks = driver, driver._machine, self.cluster.checks
+        apply_now, change_role, install = driver._apply_now, driver._change_role, machine.install
+
+        def applied(entries: Sequence[Entry]) -> None:
+            apply_now(entries)
+            for check in checks:
+                check.applied(self, entries)
+
+        def role_changed(change: RoleChange) -> None:
+            change_role(change)
+            for check in checks:
+                check.role_changed(self, change)
+
+        def installed(prepared: object) -> None:
+            install(prepared)
+            self.scheduler.note("snapshot installed", self.name)
+
+        driver._apply_now, driver._change_role, machine.install = applied, role_changed, installed
+
+
+class _ObservedNode(AgentNode):
+    agent: Agent
+
+    def _role(self) -> AgentRole:
+        if isinstance(role := super()._role(), ServerRole):
+            self.agent.observe(role.server.driver)
+        return role

@@ -1,0 +1,135 @@
+"""The log engines: `LogInMemory` in a process of its own, behind calls that can go wrong."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from registry.hooks import AppendRefused, LogTrimmed
+from registry.testing.memory_engine import LogInMemory
+from simulation.world.host import Host
+from simulation.world.process import Process, current_process
+
+ENGINES = ("postgres", "etcd")
+
+#: Longer than a claim and the time limit of a call together.
+_LATE_S_MAX = 7.0
+
+
+class Mishap(enum.Enum):
+    """What can happen to one call."""
+
+    REFUSED = "refused"  # an error, and no effect
+    LOST = "lost"  # no answer, and no effect
+    REPLY_LOST = "reply lost"  # an error after the effect
+    LATE = "late"  # an error, and the effect much later
+    DUPLICATED = "duplicated"  # the answer is that of the second copy
+    SLOW = "slow"
+    REPLY_SLOW = "reply slow"
+
+
+class Engines:
+    """All logs of a run. In "etcd", a holder cannot renew a claim that has expired."""
+
+    def __init__(self, host: Host) -> None:
+        self.process, self._scheduler, self._chance = Process(host), host.scheduler, host.chance
+        self.logs: defaultdict[tuple[str, str], LogInMemory] = defaultdict(LogInMemory)
+        self._rules: list[tuple[list[Host], Mishap, str, float]] = []
+
+    @contextmanager
+    def disturbed(
+        self, callers: Iterable[Host], mishap: Mishap, method: str = "", share: float = 1
+    ) -> Iterator[None]:
+        """Disturb a share of the calls of one method, or of all methods."""
+        self._rules.append(rule := (list(callers), mishap, method, share))
+        try:
+            yield
+        finally:
+            self._rules.remove(rule)
+
+    async def call(self, key: tuple[str, str], method: str, *arguments: Any) -> Any:
+        """Runs in the caller's process. A request that was sent outlives its caller."""
+        caller = current_process()
+        mishap, answer = self._mishap(caller.host, method), caller.create_future()
+        if mishap is Mishap.LOST:
+            await answer
+        if mishap is not Mishap.REFUSED:
+            serving = self.process.spawn(self._serve(key, method, arguments, mishap, answer))
+            if method == "wait":
+                answer.add_done_callback(lambda _: serving.cancel())
+        if mishap in (Mishap.REFUSED, Mishap.LATE):
+            await asyncio.sleep(self._delay_s(is_slow=False))
+            raise ConnectionError(f"the call was {mishap.value}")
+        if isinstance(result := await answer, Exception):
+            raise result
+        return result
+
+    def _mishap(self, caller: Host, method: str) -> Mishap | None:
+        for callers, mishap, only, share in self._rules:
+            if caller in callers and only in ("", method) and self._chance.random() < share:
+                self._scheduler.note(f"engine {method} {mishap.value}", caller.name)
+                return mishap
+        return None
+
+    def _delay_s(self, *, is_slow: bool) -> float:
+        return 0.0002 + self._chance.random() ** 2 * (_LATE_S_MAX if is_slow else 0.002)
+
+    async def _serve(
+        self,
+        key: tuple[str, str],
+        method: str,
+        arguments: tuple[Any, ...],
+        mishap: Mishap | None,
+        answer: asyncio.Future[Any],
+    ) -> None:
+        for _ in range(2 if mishap is Mishap.DUPLICATED else 1):
+            await asyncio.sleep(self._delay_s(is_slow=mishap in (Mishap.SLOW, Mishap.LATE)))
+            result = await self._execute(key, method, arguments)
+        if mishap is Mishap.REPLY_LOST:
+            result = ConnectionError("the reply was lost")
+        arrives_s = self._scheduler.now_s + self._delay_s(is_slow=mishap is Mishap.REPLY_SLOW)
+        self._scheduler.at(arrives_s, lambda: None if answer.done() else answer.set_result(result))
+
+    async def _execute(self, key: tuple[str, str], method: str, arguments: tuple[Any, ...]) -> Any:
+        log = self.logs[key]
+        self._scheduler.record(repr((method, arguments)).encode())
+        if method == "claim" and key[0] == "etcd" and log.expires_s <= self.process.time():
+            log.holder = ""
+        if method == "append" and arguments[0] < log.epoch:
+            self._scheduler.note("append of an old epoch")
+        if method == "trim":
+            self._scheduler.note("engine trimmed")
+        try:
+            result = await getattr(log, method)(*arguments)
+        except (AppendRefused, LogTrimmed) as refusal:
+            return refusal
+        return result[: self._chance.choice((1, 8, None))] if method == "read" else result
+
+
+class RemoteLog:
+    """Implements `registry.hooks.ExternalLog`."""
+
+    def __init__(self, engines: Engines, engine: str, name: str) -> None:
+        self._call, self._key = engines.call, (engine, name)
+
+    async def claim(self, holder: str, ttl_s: float) -> int:
+        return int(await self._call(self._key, "claim", holder, ttl_s))
+
+    async def append(self, epoch: int, first: int, entries: Sequence[bytes]) -> None:
+        await self._call(self._key, "append", epoch, first, entries)
+
+    async def read(self, first: int) -> Sequence[bytes]:
+        return list(await self._call(self._key, "read", first))
+
+    async def wait(self, after: int) -> None:
+        await self._call(self._key, "wait", after)
+
+    async def trim(self, to: int) -> None:
+        await self._call(self._key, "trim", to)
+
+    async def close(self) -> None:
+        """There is no connection."""

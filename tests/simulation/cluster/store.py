@@ -1,0 +1,76 @@
+"""A storage engine that loses unsynced writes, and keeps a hash of the replicated state."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+from registry.storage.keys import STATE
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Batch
+
+
+class StoreDisk:
+    """The part of a store that outlasts its process."""
+
+    def __init__(self) -> None:
+        self.durable = MemoryStore()
+        self.unsynced: list[Batch] = []
+
+    def sync(self) -> None:
+        for batch in self.unsynced:
+            self.durable.write(batch)
+        self.unsynced.clear()
+
+    def crash(self, chance: random.Random) -> int:
+        """Keep a random start of the unsynced batches. Returns the number of lost ones."""
+        kept = chance.randint(0, len(self.unsynced))
+        lost = len(self.unsynced) - kept
+        del self.unsynced[kept:]
+        self.sync()
+        return lost
+
+
+def _puts(pairs: Any) -> Batch:
+    batch = Batch()
+    for key, value in pairs:
+        batch.put(key, value)
+    return batch
+
+
+class SimulatedStore(MemoryStore):
+    def __init__(self, disk: StoreDisk) -> None:
+        super().__init__()
+        self._disk = disk
+        #: The sum of the hashes of all rows of the state. It depends on Python's hash seed.
+        self.state_hash = 0
+        self._hashes: dict[bytes, int] = {}
+        for batch in (_puts(disk.durable.scan(b"")), *disk.unsynced):
+            self._show(batch)
+
+    def write(self, batch: Batch) -> None:
+        self._show(batch)
+        self._disk.unsynced.append(batch)
+
+    def sync(self) -> None:
+        super().sync()
+        self._disk.sync()
+
+    def replace(self, before: Batch, staged: Any) -> None:
+        self.write(before)
+        self.write(_puts(staged.pairs))
+        staged.discard()
+
+    def _show(self, batch: Batch) -> None:
+        super().write(batch)
+        hashes = self._hashes
+        for kind, key, value in batch.operations:
+            if kind == Batch.DELETE_RANGE:
+                if value > STATE:
+                    deleted = [each for each in hashes if key <= each < value]
+                    self.state_hash -= sum(map(hashes.pop, deleted))
+            elif key.startswith(STATE):
+                self.state_hash -= hashes.pop(key, 0)
+                if kind == Batch.PUT:
+                    hashes[key] = hash((key, value))
+                    self.state_hash += hashes[key]

@@ -1,0 +1,30 @@
+"""A fault is an async function that breaks something, waits, and mends it. Faults overlap."""
+
+from collections.abc import Callable, Coroutine
+
+from simulation.cluster.cluster import Cluster
+from simulation.faults import engines, hosts, links, operators, processes
+
+Fault = Callable[[Cluster], Coroutine[None, None, None]]
+
+#: Each fault with its relative frequency.
+FAULTS: dict[Fault, int] = {
+    processes.crash: 4,
+    processes.crash_all: 1,
+    processes.restart: 1,
+    processes.pause: 3,
+    hosts.slow_disk: 2,
+    hosts.wall_clock_jump: 1,
+    links.partition: 3,
+    links.bad_links: 2,
+    links.reset_connections: 1,
+    engines.engine_outage: 2,
+    engines.bad_appends: 3,
+    engines.bad_watches: 1,
+    engines.bad_calls: 2,
+    engines.expired_claim: 3,
+    engines.revoked_claim: 1,
+    operators.migration: 3,
+    operators.broken_migration: 4,
+    operators.transfer: 2,
+}

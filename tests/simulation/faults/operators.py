@@ -1,0 +1,49 @@
+"""Commands of an operator. Other faults may make them fail."""
+
+from __future__ import annotations
+
+import asyncio
+
+from simulation.cluster.cluster import Cluster
+from simulation.cluster.engine import ENGINES
+from simulation.faults import engines, links, processes
+
+
+async def migration(cluster: Cluster) -> None:
+    to = cluster.chance.choice(("raft", *ENGINES))
+    reply = await cluster.http(cluster.any_agent(), "PUT", f"/v1/operator/migrate?to={to}")
+    if reply.status != 200:
+        cluster.note("migration failed")
+    elif reply.json()["Changed"]:
+        cluster.note(f"migrated to {to}")
+
+
+async def broken_migration(cluster: Cluster) -> None:
+    """Another fault strikes when the first server has the seal."""
+    faults = (
+        processes.crash,
+        processes.crash_all,
+        processes.pause,
+        links.partition,
+        engines.engine_outage,
+    )
+
+    def segment() -> int:
+        return max(each.driver.configuration.segment.number for each in cluster.servers)
+
+    before = segment()
+    async with asyncio.TaskGroup() as group:
+        migrating = group.create_task(migration(cluster))
+        for _ in range(200):  # an undisturbed migration takes a few milliseconds
+            await asyncio.sleep(0.0003)
+            if segment() > before:
+                cluster.note("fault at a seal")
+                for fault in cluster.chance.choices(faults, k=cluster.chance.randint(1, 2)):
+                    group.create_task(fault(cluster))
+            if segment() > before or migrating.done():
+                return
+
+
+async def transfer(cluster: Cluster) -> None:
+    reply = await cluster.http(cluster.any_agent(), "POST", "/v1/operator/raft/transfer-leader")
+    cluster.note("transferred" if reply.status == 200 else "transfer failed")

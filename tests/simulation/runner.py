@@ -1,0 +1,110 @@
+"""Run whole agents under faults, one seed after the other. See tests/simulation/README.md."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import multiprocessing
+import os
+import sys
+import time
+from collections import Counter, deque
+from collections.abc import Iterator
+from concurrent.futures import Future, ProcessPoolExecutor
+from dataclasses import asdict
+from importlib import import_module
+from itertools import takewhile
+
+from simulation.cluster.engine import ENGINES
+from simulation.faults import FAULTS
+from simulation.mutations import MUTATIONS
+from simulation.scenario import Options, Outcome, simulate
+
+_PROGRESS_S = 10
+
+
+def seed_range(text: str) -> range:
+    first, dash, last = text.partition("-")
+    seeds = range(int(first), int((last or 1 << 60) if dash else first) + 1)
+    if not seeds:
+        raise ValueError(text)
+    return seeds
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser("python -m simulation", description=__doc__)
+    add, faults = parser.add_argument, [fault.__name__ for fault in FAULTS]
+    add("--seeds", type=seed_range, default="0-99", help="such as 7, 0-99 (default) or 100-")
+    add("--minutes", type=float, default="inf", help="start no further seed after this time")
+    add("--jobs", type=int, default=os.cpu_count(), help="processes; default: one per core")
+    add("--keep-going", action="store_true", help="do not stop at the first failure")
+    add("--until", nargs="+", metavar="COUNTER", help="stop once all of these have happened")
+    add("--digests", action="store_true", help="print the digest of each run")
+    add("--counts", action="store_true", help="print how often each event happened")
+    add("--seconds", type=int, help="virtual time with faults; default: 60")
+    add("--servers", type=int, choices=range(1, 8))
+    add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
+    add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
+    add("--without", nargs="+", choices=MUTATIONS, metavar="RULE", help="remove: %(choices)s")
+    add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")
+    return parser
+
+
+def replay_command(seed: int, options: Options) -> str:
+    words = [f"PYTHONPATH=tests {os.path.relpath(sys.executable)} -m simulation --seeds {seed}"]
+    if (hash_seed := os.environ["PYTHONHASHSEED"]) != "0":
+        words.insert(0, f"PYTHONHASHSEED={hash_seed}")
+    for name, value in asdict(options).items():
+        if name != "logs" and value != getattr(Options, name):
+            words += [f"--{name}", *(value if isinstance(value, list | tuple) else [str(value)])]
+    return " ".join([*words, "--logs"])
+
+
+def _outcomes(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Outcome]:
+    if jobs <= 1:
+        yield from (simulate(seed, options) for seed in seeds)
+        return
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
+        started: deque[Future[Outcome]] = deque()
+        for seed in seeds:
+            started.append(pool.submit(simulate, seed, options))
+            if len(started) == 3 * jobs:
+                yield started.popleft().result()
+        yield from (each.result() for each in started)
+
+
+def main() -> int:
+    given = _parser().parse_args()
+    options = Options(**{key: value for key in asdict(Options()) if (value := getattr(given, key))})
+    import_module("registry.dns.answering")  # its libraries must not be imported with substitutes
+    gc.freeze()
+    began_s = reported_s = time.monotonic()
+    seeds = takewhile(lambda _: time.monotonic() - began_s < given.minutes * 60, given.seeds)
+    counts: Counter[str] = Counter()
+
+    def report() -> None:
+        times = f"{counts['virtual seconds']} virtual seconds in {time.monotonic() - began_s:.0f} s"
+        print(f"{counts['runs']} seeds, {counts['failed']} failed, {times}", flush=True)
+
+    jobs = 1 if options.logs else min(given.jobs, len(given.seeds))
+    for outcome in _outcomes(seeds, options, jobs):
+        counts += outcome.counts
+        if given.digests:
+            print(f"seed {outcome.seed} digest {outcome.digest}")
+        if outcome.failure:
+            counts["failed"] += 1
+            print(f"seed {outcome.seed} FAILED {outcome.failure}")
+            print(f"  replay: {replay_command(outcome.seed, options)}", flush=True)
+            if not given.keep_going:
+                break
+        if given.until and all(counts[name] for name in given.until):
+            break
+        if time.monotonic() - reported_s > _PROGRESS_S:
+            reported_s = time.monotonic()
+            report()
+    if given.counts:
+        print("\n".join(f"{count:9} {name}" for name, count in sorted(counts.items())))
+    report()
+    if missing := [name for name in given.until or () if not counts[name]]:
+        print(f"never happened: {', '.join(missing)}")
+    return 1 if counts["failed"] or missing else 0

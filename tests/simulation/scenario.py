@@ -1,0 +1,185 @@
+"""One run: start a cluster, break it under load, let it heal, and judge it."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import random
+import sys
+import warnings
+from collections import Counter
+from dataclasses import dataclass
+from typing import Any
+from unittest.mock import patch
+
+from registry.tasks import is_set_within
+from simulation.checks import CHECKS
+from simulation.checks.recovery import Recovery
+from simulation.cluster.cluster import Cluster
+from simulation.cluster.engine import ENGINES
+from simulation.faults import FAULTS, Fault
+from simulation.mutations import MUTATIONS
+from simulation.workloads import WORKLOADS
+from simulation.world.process import running
+from simulation.world.scheduler import Scheduler
+from simulation.world.substitutes import substituted
+from support.safety_rules import without
+
+#: Steps of the workloads around each fault and election. Steps at quiet times find little.
+_BURST_STEPS = 4
+
+#: With its default timing, gossip takes a third of a run's CPU time.
+_CHEAP_GOSSIP = {
+    "gossip_lan": {"probe_interval": "3s", "gossip_interval": "1s", "retransmit_mult": 2},
+    "disable_coordinates": True,
+}
+
+#: All waits of faults and checks have limits; this one ends a run in which a limit is missing.
+_OVERTIME_S = 1000
+
+
+@dataclass(frozen=True)
+class Options:
+    """The seed chooses each value that is empty. The names are those of the command line."""
+
+    seconds: int = 60
+    servers: int = 0
+    engine: str = ""
+    faults: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()
+    logs: str = ""
+
+
+@dataclass(frozen=True)
+class Outcome:
+    seed: int
+    failure: str  # "rule: details", or ""
+    digest: str
+    counts: Counter[str]
+
+
+def _server_keys(chance: random.Random, options: Options) -> dict[str, Any]:
+    keys: dict[str, Any] = {
+        "log_engine": options.engine or chance.choice(("raft", *ENGINES)),
+        "performance": {"raft_multiplier": chance.choice((1, 2, 3, 5, 5))},
+        "ports": {"serf_wan": -1},
+    }
+    if chance.random() < 0.7:
+        keys |= {"raft_snapshot_threshold": 8, "raft_trailing_logs": 2}
+        keys["raft_snapshot_interval"] = "1s"
+    return keys
+
+
+class Scenario:
+    def __init__(self, scheduler: Scheduler, options: Options) -> None:
+        self._options, self._scheduler = options, scheduler
+        self._chance = chance = scheduler.chance("scenario")
+        servers = options.servers or chance.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
+        keys = _server_keys(chance, options)
+        self.cluster = cluster = Cluster(scheduler, servers, keys)
+        if chance.random() < 0.75:
+            for agent in cluster.agents:
+                agent.keys |= _CHEAP_GOSSIP
+        cluster.checks += [check(cluster) for check in CHECKS]
+        self._workloads = [workload(cluster) for workload in WORKLOADS]
+        # With few kinds of faults, the same ones meet more often (Groce et al., "Swarm testing").
+        named = [fault for fault in FAULTS if fault.__name__ in options.faults]
+        self._faults = named or chance.sample(list(FAULTS), chance.randint(4, len(FAULTS)))
+        scheduler.note("runs", f"{servers} servers with {keys}")
+
+    async def run(self) -> None:
+        cluster = self.cluster
+        for agent in cluster.agents:
+            agent.start()
+        await Recovery(cluster).verify()
+        async with asyncio.TaskGroup() as group:
+            sources = [group.create_task(each(group)) for each in (self._load, self._break)]
+            await asyncio.sleep(self._options.seconds)
+            for source in sources:
+                source.cancel()
+        cluster.note("healed")
+        for check in cluster.checks:
+            await check.verify()
+        for workload in self._workloads:
+            await workload.verify()
+        self._scheduler.has_ended = True
+
+    async def _load(self, group: asyncio.TaskGroup) -> None:
+        stirred, chance = self.cluster.stirred, self._scheduler.chance("load")
+        weights = [each.weight for each in self._workloads]
+        while True:
+            steps = _BURST_STEPS if await is_set_within(stirred, chance.uniform(0, 3)) else 1
+            stirred.clear()
+            for workload in chance.choices(self._workloads, weights, k=steps):
+                group.create_task(workload.step())
+                await asyncio.sleep(chance.random() * chance.choice((0.002, 0.02, 0.2)))
+
+    async def _break(self, group: asyncio.TaskGroup) -> None:
+        chance, weights = self._chance, [FAULTS[fault] for fault in self._faults]
+        while True:
+            await asyncio.sleep(chance.expovariate(1 / 6))
+            self.cluster.stirred.set()
+            # Faults come milliseconds apart, so that one hits the middle of a migration.
+            for fault in chance.choices(self._faults, weights, k=chance.randint(1, 3)):
+                await asyncio.sleep(chance.random() * chance.choice((0.003, 0.03)))
+                group.create_task(self._inject(fault))
+
+    async def _inject(self, fault: Fault) -> None:
+        self.cluster.note(f"fault {fault.__name__}")
+        await fault(self.cluster)
+        self.cluster.note("faults ended", fault.__name__)
+        if self._chance.random() < 0.3:
+            self.cluster.stirred.set()
+
+
+class _LogReader(logging.Handler):
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__()
+        self._cluster = cluster
+
+    def emit(self, record: logging.LogRecord) -> None:
+        scheduler = self._cluster.scheduler
+        if running.process is None or scheduler.has_ended:
+            return
+        host = running.process.host.name
+        if scheduler.show is not None:
+            scheduler.show(
+                f"{scheduler.now_s:10.4f} {host} {record.levelname} {self.format(record)}"
+            )
+        if record.levelno >= logging.WARNING:
+            for check in self._cluster.checks:
+                check.logged(host, record)
+
+
+def simulate(seed: int, options: Options) -> Outcome:
+    """Run one seed. This takes over the process's logging and garbage collector."""
+    gc.disable()  # it would run finalizers at moments that the seed does not decide
+    logging.root.setLevel(options.logs.upper() or logging.WARNING)
+    # At DEBUG, requests would leave their fast paths, and the replay would be another run.
+    logging.getLogger("registry.http").setLevel(max(logging.root.level, logging.INFO))
+    with (
+        without(*options.without, table=MUTATIONS),
+        # Killed processes leave coroutines that never started, or that resist their end.
+        patch.object(sys, "unraisablehook", lambda problem: None),
+        warnings.catch_warnings(action="ignore", category=RuntimeWarning),
+    ):
+        outcome = _run(Scheduler(seed, print if options.logs else None), options)
+        logging.root.handlers = [logging.NullHandler()]
+        gc.collect()
+    return outcome
+
+
+def _run(scheduler: Scheduler, options: Options) -> Outcome:
+    with substituted(scheduler):
+        scenario = Scenario(scheduler, options)
+        logging.root.handlers = [_LogReader(scenario.cluster)]
+        scenario.cluster.tester.spawn(scenario.run())
+        scheduler.at(options.seconds + _OVERTIME_S, scheduler.fail, "stuck", "the run does not end")
+        scheduler.run()
+        scheduler.counts["virtual seconds"] = int(scheduler.now_s)
+        digest, scheduler.show = scheduler.digest.hexdigest()[:16], None
+        outcome = Outcome(scheduler.seed, scheduler.failure, digest, +scheduler.counts)
+        for process in scheduler.processes:
+            process.dispose()
+    return outcome

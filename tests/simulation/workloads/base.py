@@ -1,0 +1,24 @@
+"""The methods of a workload."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from simulation.cluster.cluster import Cluster
+
+
+class Workload(ABC):
+    #: Its share of the steps, relative to the other workloads.
+    weight = 1
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.chance = cluster.scheduler.chance(type(self).__name__)
+
+    @abstractmethod
+    async def step(self) -> None:
+        """Make a few requests. Several steps may run at the same time."""
+
+    @abstractmethod
+    async def verify(self) -> None:
+        """Call `cluster.fail` for a violation. All steps have ended, and the cluster works."""

@@ -1,0 +1,168 @@
+"""The files of one host, in memory. Content is durable after `fsync`; names are durable at once."""
+
+from __future__ import annotations
+
+import errno
+import io
+import itertools
+import os
+import random
+import stat
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+#: Paths with this start, and descriptors from this number on, are simulated.
+ROOT, FIRST_DESCRIPTOR = "/simulated", 1 << 30
+
+
+@dataclass
+class Inode:
+    kind: int
+    born_s: float
+    content: bytearray = field(default_factory=bytearray)
+    synced: bytes = b""
+
+
+def _error(number: int, path: object) -> OSError:
+    return OSError(number, os.strerror(number), str(path))
+
+
+class _OpenFile(io.RawIOBase):
+    def __init__(self, inode: Inode, name: str, descriptor: int, appends: bool) -> None:
+        self.name, self._content, self._descriptor = name, inode.content, descriptor
+        self._appends, self._at = appends, len(inode.content) if appends else 0
+
+    def readable(self) -> bool:
+        return True
+
+    writable = seekable = readable
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def seek(self, offset: int, whence: int = 0) -> int:
+        self._at = offset + (0, self._at, len(self._content))[whence]
+        return self._at
+
+    def readinto(self, buffer: Any) -> int:
+        data = self._content[self._at : self._at + len(buffer)]
+        buffer[: len(data)] = data
+        self._at += len(data)
+        return len(data)
+
+    def write(self, data: Any) -> int:
+        start = len(self._content) if self._appends else self._at
+        self._content += bytes(max(0, start - len(self._content)))
+        self._at = start + len(data)
+        self._content[start : self._at] = data
+        return len(data)
+
+    def truncate(self, size: int | None = None) -> int:
+        del self._content[self._at if size is None else size :]
+        return len(self._content)
+
+
+class FileSystem:
+    """Its methods replace the functions of the same names; see `substitutes.FILE_CALLS`."""
+
+    def __init__(self, wall: Callable[[], float]) -> None:
+        self._wall = wall
+        self.inodes = {ROOT: Inode(stat.S_IFDIR, 0)}  # by path
+        self._opened: dict[int, Inode] = {}
+        self._flags: dict[int, int] = {}
+        self._descriptors = itertools.count(FIRST_DESCRIPTOR)
+
+    def lose_power(self, chance: random.Random) -> int:
+        """Keep a random start of each unsynced append. Returns the number of changed files."""
+        unsynced = [each for each in self.inodes.values() if each.content != each.synced]
+        for inode in unsynced:
+            if inode.content.startswith(inode.synced):
+                size = chance.randrange(len(inode.synced), len(inode.content))
+                inode.synced = bytes(inode.content[:size])
+            inode.content = bytearray(inode.synced)
+        return len(unsynced)
+
+    def _find(self, path: object) -> Inode:
+        found = self._opened.get(path) if isinstance(path, int) else self.inodes.get(str(path))
+        if found is None:
+            raise _error(errno.ENOENT, path)
+        return found
+
+    def _create(self, path: object, kind: int) -> None:
+        if str(path) in self.inodes:
+            raise _error(errno.EEXIST, path)
+        self._find(os.path.dirname(str(path)))
+        self.inodes[str(path)] = Inode(kind, self._wall())
+
+    def _tree(self, path: object) -> list[str]:
+        self._find(path)
+        return [name for name in self.inodes if f"{name}/".startswith(f"{path}/")]
+
+    def open_file(
+        self, path: object, mode: str = "r", buffering: int = -1, *_: Any, **__: Any
+    ) -> Any:
+        if "x" in mode or ("r" not in mode and str(path) not in self.inodes):
+            self._create(path, stat.S_IFREG)
+        raw = _OpenFile(self._find(path), str(path), self.open(path), "a" in mode)
+        if "w" in mode:
+            raw.truncate(0)
+        if "b" in mode:
+            return io.BufferedRandom(raw) if buffering else raw
+        return io.TextIOWrapper(io.BufferedRandom(raw), "utf-8")
+
+    def open(self, path: object, flags: int = 0, mode: int = 0) -> int:
+        if flags & os.O_CREAT and str(path) not in self.inodes:
+            self._create(path, stat.S_IFREG)
+        self._opened[descriptor := next(self._descriptors)] = self._find(path)
+        self._flags[descriptor] = flags
+        return descriptor
+
+    def pread(self, descriptor: int, size: int, offset: int) -> bytes:
+        return bytes(self._find(descriptor).content[offset : offset + size])
+
+    def pwrite(self, descriptor: int, data: bytes, offset: int) -> int:
+        with _OpenFile(self._find(descriptor), "", descriptor, appends=False) as file:
+            file.seek(offset)
+            file.write(data)
+        if self._flags[descriptor] & os.O_DSYNC:
+            self.fsync(descriptor)
+        return len(data)
+
+    def close(self, descriptor: int) -> None:
+        del self._opened[descriptor], self._flags[descriptor]
+
+    def fsync(self, descriptor: int) -> None:
+        inode = self._find(descriptor)
+        inode.synced = bytes(inode.content)
+
+    def stat(self, path: object, **_: Any) -> SimpleNamespace:
+        inode = self._find(path)
+        return SimpleNamespace(
+            st_mode=inode.kind | 0o700, st_size=len(inode.content), st_birthtime=inode.born_s
+        )
+
+    def mkdir(self, path: object, mode: int = 0) -> None:
+        self._create(path, stat.S_IFDIR)
+
+    def rename(self, path: object, target: object) -> None:
+        for name in self._tree(path):
+            self.inodes[str(target) + name.removeprefix(str(path))] = self.inodes.pop(name)
+
+    def rmtree(self, path: object, **_: Any) -> None:
+        for name in self._tree(path):
+            del self.inodes[name]
+
+    def iterdir(self, path: Path) -> Iterator[Path]:
+        return (Path(name) for name in self._tree(path) if os.path.dirname(name) == str(path))
+
+    def glob(self, path: Path, pattern: str) -> Iterator[Path]:
+        found = self.iterdir(path) if str(path) in self.inodes else ()
+        return (each for each in found if each.match(pattern))
+
+    def disk_usage(self, path: object) -> SimpleNamespace:
+        return SimpleNamespace(free=1 << 40)
+
+    fdatasync, fstat, replace, unlink = fsync, stat, rename, rmtree

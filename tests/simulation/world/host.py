@@ -1,0 +1,32 @@
+"""A simulated computer: everything that outlasts its processes."""
+
+from __future__ import annotations
+
+from simulation.world.files import FileSystem
+from simulation.world.network import Network
+
+_FIRST_WALL_S = 1_800_000_000.0
+
+
+class Host:
+    """Has an address, files and two clocks. Faults change its public attributes."""
+
+    def __init__(self, network: Network, name: str, ip: str, clock_rate: float = 1.0) -> None:
+        self.network, self.scheduler = network, network.scheduler
+        self.name, self.ip = name, ip
+        self.chance = self.scheduler.chance(f"host {name}")
+        self.files = FileSystem(self.wall)
+        #: Without power, the host does not even refuse connections.
+        self.has_power = True
+        #: The longest time of one job in a thread, such as a sync.
+        self.job_s_max = 0.002
+        self.wall_offset_s = _FIRST_WALL_S
+        self.clock_rate = clock_rate
+        self._uptime_s = self.chance.uniform(10, 10_000)
+        network.hosts[ip] = self
+
+    def monotonic(self) -> float:
+        return self._uptime_s + self.scheduler.now_s * self.clock_rate
+
+    def wall(self) -> float:
+        return self.wall_offset_s + self.scheduler.now_s * self.clock_rate

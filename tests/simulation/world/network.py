@@ -1,0 +1,67 @@
+"""The links between hosts. They lose and reorder datagrams, and delay the bytes of connections."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from simulation.world.scheduler import Scheduler
+
+if TYPE_CHECKING:
+    from simulation.world.host import Host
+    from simulation.world.sockets import Socket
+
+Address = tuple[str, int]
+
+_LATENCY_S = 0.0003
+
+
+@dataclass(frozen=True)
+class LinkFault:
+    """What happens to the packets in one direction. `loss` and `duplication` are probabilities."""
+
+    loss: float = 0
+    duplication: float = 0
+    delay_s_max: float = 0
+
+
+class Network:
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
+        self.hosts: dict[str, Host] = {}  # by IP address
+        self.bound: dict[tuple[int, Address], Socket] = {}  # by type and address
+        self._faults: defaultdict[tuple[str, str], list[LinkFault]] = defaultdict(list)
+        self._random = scheduler.chance("network").random
+
+    @contextmanager
+    def disturbed(self, links: Iterable[tuple[Host, Host]], fault: LinkFault) -> Iterator[None]:
+        """Apply a fault to these pairs of sender and receiver. Faults may overlap."""
+        lists = [self._faults[sender.ip, receiver.ip] for sender, receiver in links]
+        for faults in lists:
+            faults.append(fault)
+        try:
+            yield
+        finally:
+            for faults in lists:
+                faults.remove(fault)
+
+    def arrivals(self, sender: str, receiver: str) -> list[float]:
+        """The times at which a packet arrives that is sent now: none if it is lost."""
+        random, counts = self._random, self.scheduler.counts
+        if receiver not in self.hosts or not self.hosts[receiver].has_power:
+            return []
+        times = [self.scheduler.now_s + _LATENCY_S * (0.5 + random())]
+        for fault in self._faults[sender, receiver]:
+            if random() < fault.loss:
+                counts["packet lost"] += 1
+                return []
+            if fault.delay_s_max:
+                counts["packet delayed"] += 1
+                times[0] += random() * fault.delay_s_max
+            if random() < fault.duplication:
+                counts["packet duplicated"] += 1
+                times.append(times[0] + random())
+        return times

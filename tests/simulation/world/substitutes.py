@@ -1,0 +1,130 @@
+"""The one place that replaces functions: clocks, chance, sockets, threads and files.
+
+Everything else reaches an agent as an argument, as a plugin or through its event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import io
+import os
+import random
+import shutil
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from simulation.world.files import FIRST_DESCRIPTOR, ROOT
+from simulation.world.host import Host
+from simulation.world.process import current_process, running
+from simulation.world.scheduler import Scheduler
+from simulation.world.sockets import Socket
+
+_CLOCKS: dict[str, Callable[[Host], float]] = {
+    "monotonic": Host.monotonic,
+    "perf_counter": Host.monotonic,
+    "clock_gettime": Host.monotonic,
+    "time": Host.wall,
+    "thread_time": lambda host: 0.0,  # computing takes no time
+}
+
+FILE_CALLS: dict[object, list[str]] = {
+    os: [
+        *("open", "close", "pread", "pwrite", "fsync", "fdatasync", "fstat"),
+        *("stat", "mkdir", "rename", "replace", "unlink"),
+    ],
+    shutil: ["rmtree", "disk_usage"],
+    Path: ["iterdir", "glob"],
+}
+
+#: Agents iterate over sets of these. A hash from the address would change the order in a replay.
+_NUMBERED = (asyncio.BaseProtocol, asyncio.Event, asyncio.Timeout)
+
+
+def install_clocks() -> None:
+    """Give each simulated process the clocks of its host; other callers keep the real ones.
+
+    This is permanent and comes first, because modules keep clocks as default arguments.
+    """
+    assert "registry.hooks" not in sys.modules, "no agent code is imported yet"
+    for name, read in _CLOCKS.items():
+        _install_clock(name, read)
+        _install_clock(f"{name}_ns", _in_ns(read))
+
+
+def _in_ns(read: Callable[[Host], float]) -> Callable[[Host], float]:
+    return lambda host: int(read(host) * 1e9)
+
+
+def _install_clock(name: str, read: Callable[[Host], float]) -> None:
+    real = getattr(time, name)
+
+    def clock(*arguments: int) -> Any:
+        return real(*arguments) if running.process is None else read(running.process.host)
+
+    setattr(time, name, clock)
+
+
+class _SyncThread:
+    def submit(self, job: Callable[[], object] | None) -> None:
+        if job is not None:
+            current_process().in_thread(self, job)
+
+
+def _file_call(real: Any, method: str) -> Any:
+    def call(path: Any, *arguments: Any, **options: Any) -> Any:
+        is_ours = path >= FIRST_DESCRIPTOR if isinstance(path, int) else str(path).startswith(ROOT)
+        function = getattr(current_process().host.files, method) if is_ours else real
+        return function(path, *arguments, **options)
+
+    return call
+
+
+def _replacements(scheduler: Scheduler) -> Iterator[tuple[Any, str, Any]]:
+    chance, seed = scheduler.chance("entropy"), random.Random.seed
+    numbers: dict[int, tuple[int, object]] = {}  # holds each object, so that its id is not reused
+
+    def seed_from_run(self: random.Random, given: Any = None) -> None:
+        seed(self, chance.getrandbits(64) if given is None else given)
+
+    yield os, "urandom", chance.randbytes
+    yield random, "_urandom", chance.randbytes
+    yield random.Random, "seed", seed_from_run
+    for kind in _NUMBERED:
+        yield kind, "__hash__", lambda self: numbers.setdefault(id(self), (len(numbers), self))[0]
+    yield socket, "socket", lambda family, kind: Socket(current_process(), kind)
+    yield socket, "gethostname", lambda: current_process().host.name
+    yield time, "sleep", lambda seconds: None
+    yield ThreadPoolExecutor, "submit", lambda *arguments: current_process().submit(*arguments)
+    yield threading.Thread, "start", _refuse_thread
+    for module in (builtins, io):
+        yield module, "open", _file_call(module.open, "open_file")
+    for owner, names in FILE_CALLS.items():
+        for name in names:
+            if hasattr(owner, name):
+                yield owner, name, _file_call(getattr(owner, name), name)
+
+
+def _refuse_thread(thread: threading.Thread) -> None:
+    current_process().scheduler.fail("real thread", f"{thread.name} needs a substitute")
+    raise RuntimeError("the simulator has no real threads")
+
+
+@contextmanager
+def substituted(scheduler: Scheduler) -> Iterator[None]:
+    """Replace everything but the clocks, for one run."""
+    random.seed(scheduler.seed)
+    with ExitStack() as stack:
+        stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
+        stack.enter_context(patch("registry.tasks._imported", {}))  # a first import takes a job
+        for owner, name, replacement in _replacements(scheduler):
+            stack.enter_context(patch.object(owner, name, replacement))
+        yield
