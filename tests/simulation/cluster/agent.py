@@ -90,6 +90,8 @@ class Agent(Host):
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
         self.node = _ObservedNode(_startup(json.dumps(keys)), _FRONT_ENDS, LogTap())
         self.node.agent = self
+        # The garbage collector cannot see the cycle through kept answers and their metrics.
+        self.process.on_dispose = self.node._metrics.collectors.clear
         await self.node.run()
         self.process.kill()
 

@@ -64,6 +64,8 @@ class Process(SocketCalls):
         # The tasks of a killed process must stay referenced, or Python would run their `finally`.
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._busy_until_s: dict[object, float] = {}  # by thread
+        #: Called after the run.
+        self.on_dispose: Callable[[], object] = lambda: None
         self._countdown = 0
         self._interruption: Callable[[], object] = lambda: None
         self.scheduler.processes.append(self)
@@ -111,6 +113,7 @@ class Process(SocketCalls):
     def dispose(self) -> None:
         """Unwind the tasks after the run, so that their clean-up cannot disturb the next run."""
         self.kill()
+        self.on_dispose()
         running.process = self
         for task in list(self._tasks):
             coroutine: Any = task.get_coro()
