@@ -77,6 +77,7 @@ def engine_case() -> list[Recording]:
     """A further case, which fails unless the agent of the replay is on the chosen engine."""
     step = {
         "do": "GET /v1/operator/log",
+        "token": "root",  # the master token of the sets with access control
         "expect": {"status": 200, "json": {"Engine": CHOSEN, "<more>": True}},
     }
     case: Case = {"name": "chosen-engine", "doc": "The log's engine", "steps": [step]}
@@ -210,7 +211,7 @@ def test_command_line_of_a_cluster(
 def access_control_cases(kind: str, folder: Path, program: str = PROGRAM) -> tuple[list[str], int]:
     """The arguments that replay a set with access control, and the number of its cases."""
     chosen = [one for one in recordings_of(KIT / kind) if ROUNDS > 1 or one.area != SLOW_AREA]
-    count = write(chosen + engine_case(), folder)
+    count = write(chosen + (engine_case() if kind == "cases-acl" else []), folder)
     shutil.copy(KIT / kind / SETTINGS, folder)
     return ["--cases", str(folder), "--agent", agent_command(program, "server")], count
 

@@ -67,6 +67,7 @@ async def set_password(agent: InProcessAgent, password: str) -> None:
 async def test_registry_log_engines(caplog: pytest.LogCaptureFixture) -> None:
     async with agent_in_process({"db": (db := Database())}, config=ON_DB) as agent:
         await put(agent, "kv/greeting")
+        assert (await agent.http.get("/v1/operator/raft/configuration")).json()["Index"] == 0
     (log,) = db.engine.logs.values()
     assert any(b"greeting" in entry for entry in log.entries)
     assert "the cluster keeps its log" not in caplog.text
