@@ -111,7 +111,7 @@ def next_configuration(current: Configuration, change: ConfigChange) -> Configur
 def sealed_configuration(current: Configuration, seal: Seal, at: LogPosition) -> Configuration:
     """The configuration of a seal at this position. Raises like `next_configuration`."""
     _validate_basis(current, seal)
-    segment = Segment(current.segment.number + 1, seal.engine, seal.name, at)
+    segment = Segment(current.segment.number + 1, seal.engine, seal.name, at, current.servers_index)
     return Configuration(current.servers, segment=segment)
 
 

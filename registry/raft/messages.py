@@ -64,6 +64,7 @@ class Segment(msgspec.Struct, frozen=True, array_like=True):
     engine: str = ""  # "": Raft
     name: str = ""  # of the log in that engine
     seal: LogPosition = LogPosition()  # the last entry before it
+    servers_index: int = 0  # see `Configuration`
 
     @property
     def first_term(self) -> int:
@@ -82,6 +83,11 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[Peer, ...] = ()
     index: int = 0
     segment: Segment = Segment()
+
+    @property
+    def servers_index(self) -> int:
+        """The index of the entry that last changed the servers. A seal only repeats them."""
+        return self.segment.servers_index if self.index == self.segment.seal.index else self.index
 
 
 #: Value of `HardState.voted_for` for a server that gives no vote in that term.

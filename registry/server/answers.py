@@ -31,18 +31,14 @@ from registry.values.prepared_query import PreparedQuery
 if TYPE_CHECKING:
     from registry.server.server import Server
 
-#: A new cluster on a log engine repeats its first configuration in a seal, after one no-op.
-_FOUNDING_SEAL_INDEX = 3
-
 
 async def facts(server: Server, call: calls.FactsCall) -> calls.ServerFacts:
     driver, names = server.driver, server.server_names()
     configuration = driver.configuration
-    is_first = configuration.index == configuration.segment.seal.index == _FOUNDING_SEAL_INDEX
     return calls.ServerFacts(
         leader_address=server.address_of(driver.leader_id),
         peer_addresses=[server.address_of(each.id) for each in configuration.servers],
-        configuration_index=1 if is_first else configuration.index,
+        configuration_index=configuration.servers_index,
         configuration=[
             {
                 "ID": each.id,
