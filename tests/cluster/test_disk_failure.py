@@ -26,6 +26,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import KvLoad
 from support.seeds import seed_from
 
@@ -124,7 +125,10 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     single = AgentProcess(root / "single", arguments=("-server", "-bootstrap", *faulty))
     # Otherwise autopilot removes a server that restarts slowly, and the next failure is one of two.
     config = {"autopilot": {"min_quorum": 3}}
-    with single, AgentCluster(root / "cluster", arguments=faulty, config=config) as cluster:
+    with (
+        single,
+        ClusterOnChosenEngine(root / "cluster", arguments=faulty, config=config) as cluster,
+    ):
         yield Servers(single, cluster)
 
 

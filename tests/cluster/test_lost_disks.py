@@ -30,6 +30,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import KvLoad, RetryingClient
 from support.seeds import seed_from
 from support.servers import until
@@ -56,7 +57,7 @@ QUICK = {
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
-    cluster = AgentCluster(tmp_path_factory.mktemp("cluster"), config=QUICK)
+    cluster = ClusterOnChosenEngine(tmp_path_factory.mktemp("cluster"), config=QUICK)
     # One server keeps its id after a wipe, so the cluster must first remove the old one.
     cluster.servers[-1].write_config("20-own.json", {"node_id": str(uuid.uuid4())})
     with cluster:

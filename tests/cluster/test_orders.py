@@ -10,6 +10,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 
 QUICK = {"gossip_interval": "50ms", "probe_interval": "200ms", "probe_timeout": "100ms"}
 
@@ -22,7 +23,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
         "log_level": "debug",
     }
     root = tmp_path_factory.mktemp("orders")
-    made = AgentCluster(root, servers=1, clients=2, config=config)
+    made = ClusterOnChosenEngine(root, servers=1, clients=2, config=config)
     made.clients[0].write_config("20-web.json", {"service": {"name": "filed"}})
     with made:
         yield made

@@ -33,6 +33,7 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.chosen_engine import ClusterOnChosenEngine
 from support.seeds import seed_from
 from support.steady_load import SteadyLoad
 from support.strangers import Stranger, Target, dns, gossip, http, server_port
@@ -188,7 +189,7 @@ class Arena:
     def begin(self) -> Attacked:
         if self.attacked is None:
             self._count += 1
-            cluster = AgentCluster(
+            cluster = ClusterOnChosenEngine(
                 self._root / str(self._count), clients=1, config={"gossip_lan": QUICK_GOSSIP}
             ).__enter__()
             ids = {

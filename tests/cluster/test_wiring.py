@@ -20,7 +20,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.chosen_engine import ClusterOnChosenEngine, chosen_arguments
+from support.chosen_engine import SPARE_SERVERS, ClusterOnChosenEngine, chosen_arguments
 
 KEY, OTHER_KEY, WRONG_KEY = (b64encode(bytes([byte]) * 32).decode() for byte in b"kow")
 
@@ -228,7 +228,7 @@ def test_rpc_calls_are_counted(cluster: AgentCluster) -> None:
     assert found["consul_rpc_request"] >= found["consul_rpc_query"] > 0
     gauges = {re.sub(rf"^consul_{leader.name}_", "", name): each for name, each in found.items()}
     assert gauges["raft_applied_index"] == gauges["raft_last_index"] > 0
-    assert gauges["autopilot_failure_tolerance"] in (0, 1)
+    assert gauges["autopilot_failure_tolerance"] in range(SPARE_SERVERS + 1)
     assert {"rpc_queries_blocking", "autopilot_healthy"} <= gauges.keys()
 
 
@@ -282,7 +282,7 @@ def test_autopilot_settings_apply_to_the_whole_cluster(cluster: AgentCluster) ->
 
     def is_healthy() -> bool:
         found = client.client.request("GET", "/v1/operator/autopilot/health", accept=(200, 429))
-        return found.status == 200 and found.json()["FailureTolerance"] == 1
+        return found.status == 200 and found.json()["FailureTolerance"] == SPARE_SERVERS
 
     wait_until(is_healthy, "all servers are well")
 

@@ -16,6 +16,9 @@ from support.engines import RunningEngine, engine_of, missing, running_engine
 
 CHOSEN = os.environ.get("REGISTRY_LOG_ENGINE") or "raft"
 
+#: How many servers of three may fail.
+SPARE_SERVERS = 1 if CHOSEN == "raft" else 2
+
 needs_raft_quorum = pytest.mark.skipif(
     CHOSEN != "raft", reason=f"it tests Raft's quorum; on {CHOSEN}, one server of three is enough"
 )
