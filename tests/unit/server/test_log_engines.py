@@ -118,7 +118,7 @@ async def test_an_engine_that_lost_entries_is_not_continued(cluster: LocalCluste
     await until(lambda: all(each.driver.commit_index == before + log.end for each in cluster.alive))
     log.entries.pop()
     end = log.end
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises((OutcomeUnknown, NoLeader)):  # a duty may notice the loss first
         await write(cluster, b"lost")
     healths = [each.driver.engine_health for each in cluster.alive]
     await until(lambda: all("restored from a backup" in each.problem for each in healths))
