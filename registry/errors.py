@@ -146,7 +146,7 @@ class ServerTooOld(Unavailable):
         self.server, self.level = server, level
         super().__init__(
             f"server {server} is too old for this change, or not known to the gossip pool: upgrade "
-            f"it first (it needs feature level {level})"
+            f"it first (it needs feature level {level}), or remove its feature_level_max"
         )
 
 

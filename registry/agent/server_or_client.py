@@ -18,6 +18,7 @@ from registry.agent.autopilot import configured_autopilot
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.events import ORDER, PREFIX
+from registry.agent.gossip.pool_settings import announced_level
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.rate_limit import LimitedBackend, RateLimit
@@ -44,6 +45,7 @@ from registry.server.recovery import recover_from_file
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
 from registry.server.skipping import log_failure, read_skipped
+from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine
 from registry.storage.birth import born_at
 from registry.storage.store import CachingStore, Store
@@ -361,6 +363,7 @@ def _make_server(
         )
         cluster_id = new_cluster_id(first.servers, config.first_engine)
         bootstrap(store, first, ServerIdentity(node_id, cluster_id))
+    validate_state_level(store, f"data directory {data_dir}")
     skipped = read_skipped(data_dir / "raft") if data_dir else ()
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
@@ -388,6 +391,7 @@ def _make_server(
         server_port=config.ports.server,
         tagged_addresses=node.tagged_addresses or {},
         node_meta=node.node_meta or {},
+        feature_level=announced_level(config),
     )
     network.bind()
     settings = ServerSettings(

@@ -238,6 +238,16 @@ def _protocol(config: AgentConfig) -> _Errors:
         yield "protocol", f"Protocol version {what}. Must be in range: [{low}, {high}]"
 
 
+def _held_features(config: AgentConfig) -> _Errors:
+    for key, is_used, level in (
+        ("acl.enabled", config.acl.enabled, 4),
+        ("auto_encrypt.allow_tls", config.auto_encrypt.allow_tls, 4),
+        ("log_engine", bool(config.first_engine), 5),
+    ):
+        if is_used and not config.allows_level(level):
+            yield key, f"{key} needs feature level {level}: raise or remove feature_level_max"
+
+
 def _times(config: AgentConfig) -> _Errors:
     for key, time_ns in _values(config, "reconnect_timeout", "reconnect_timeout_wan"):
         if time_ns < RECONNECT_TIMEOUT_NS_MIN:
@@ -357,6 +367,8 @@ _RULES: tuple[_Rule, ...] = (
     partial(_at_least, "retry_max", 0),
     partial(_at_least, "retry_max_wan", 0),
     partial(_at_least, "storage_cache_mb", 4),
+    partial(_at_least, "feature_level_max", 0),
+    _held_features,
     _above_zero,
     _raft_multiplier,
     _protocol,
@@ -387,6 +399,8 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
         yield "without effect: acl.tokens.master: only servers of the primary datacenter use it"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
+    if held := config.feature_level_max:
+        yield f"feature_level_max = {held}: newer features are off; remove it after the upgrade"
     if expect == 2:
         yield "bootstrap_expect = 2: two servers do not survive the loss of either"
     elif expect and expect % 2 == 0:

@@ -413,6 +413,7 @@ class AgentConfig(Struct, frozen=True):
     storage_engine: str = ""  # "": rocksdict, or memory with dev_mode
     storage_cache_mb: int = 64
     log_engine: str = "raft"  # of a new cluster; an existing cluster follows its own log
+    feature_level_max: int = 0  # keeps the way back to an older version open; 0: no limit
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()
     secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()
@@ -421,6 +422,9 @@ class AgentConfig(Struct, frozen=True):
     def first_engine(self) -> str:
         """`log_engine` as the log names it: "" is Raft."""
         return "" if self.log_engine == "raft" else self.log_engine
+
+    def allows_level(self, level: int) -> bool:
+        return not 0 < self.feature_level_max < level
 
     @property
     def engine_name(self) -> str:

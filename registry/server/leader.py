@@ -180,10 +180,11 @@ class LeaderDuties:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _raise_level(self) -> None:
-        """Raise the feature level of the cluster if all servers support it."""
-        if not has_level(self._machine.reader, FEATURE_LEVEL):
-            with suppress(ServerTooOld):
-                await self._server.propose(RaiseLevel(to=FEATURE_LEVEL))
+        """Raise the feature level of the state to the highest one that all servers announce."""
+        for level in range(FEATURE_LEVEL, 1, -1):
+            if not has_level(self._machine.reader, level):
+                with suppress(ServerTooOld):
+                    await self._server.propose(RaiseLevel(to=level))
 
     async def _reap(self) -> None:
         """Delete tombstones and lock delays when they expire. Sleeps while there are none."""

@@ -91,7 +91,14 @@ def validate_level(level: int, servers: Iterable[Peer], members: Iterable[Server
 
 
 def lone_server(
-    *, name: str, node_id: str, address: str, port: int, rpc_port: int, datacenter: str
+    *,
+    name: str,
+    node_id: str,
+    address: str,
+    port: int,
+    rpc_port: int,
+    datacenter: str,
+    feature_level: int = FEATURE_LEVEL,
 ) -> Member:
     """A live server as the gossip pool would show it."""
     tags = AgentTags(
@@ -100,6 +107,6 @@ def lone_server(
         build=COMPATIBLE_VERSION,
         is_server=True,
         rpc_port=rpc_port,
-        feature_level=FEATURE_LEVEL,
+        feature_level=feature_level,
     )
     return Member(name=name, address=address, port=port, tags=tags.to_tags())

@@ -23,6 +23,7 @@ from registry.raft.membership import ChangePending, Seal
 from registry.raft.messages import Segment
 from registry.server.rpc.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
 from registry.server.rpc.confirmation import is_responding
+from registry.state.base import SEGMENTS_LEVEL
 
 if TYPE_CHECKING:
     from registry.server.server import Server
@@ -79,6 +80,8 @@ class Migrations:
 
     async def _append_seal(self, engine: str) -> None:
         refused = f"cannot migrate to {self._target}"
+        if engine and (reasons := self._old_servers()):
+            raise Rejected(f"{refused}: {_listed(reasons)}")
         if reasons := self._unready_servers():
             raise ChangePending(f"{refused}: {_listed(reasons)}")
         if not self._driver.is_configuration_committed:
@@ -97,6 +100,16 @@ class Migrations:
             self._driver.configuration.segment.name or "none",
         )
         await self._driver.change_configuration(seal)  # refused if the servers have changed
+
+    def _old_servers(self) -> dict[str, str]:
+        """A server with `feature_level_max` would accept the seal, and lose its way back."""
+        ids = {each.id for each in self._driver.configuration.servers}
+        remedy = "upgrade it first, or remove its feature_level_max"
+        return {
+            each.name: f"feature level {each.feature_level} has no log engines, so {remedy}"
+            for each in self._server.known_servers()
+            if each.id in ids and each.feature_level < SEGMENTS_LEVEL
+        }
 
     def _unready_servers(self) -> dict[str, str]:
         reasons = {}

@@ -41,7 +41,7 @@ from registry.server.members import (
 )
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.restores import WriteCommand
-from registry.state.base import SEGMENTS_LEVEL, Command, Refused
+from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL, Command, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
@@ -92,6 +92,7 @@ class LocalServerFacts:
     server_port: int
     tagged_addresses: Mapping[str, str] = field(default_factory=dict)
     node_meta: Mapping[str, str] = field(default_factory=dict)
+    feature_level: int = FEATURE_LEVEL
 
     def as_member(self) -> Member:
         """This server as a member of a gossip pool."""
@@ -101,6 +102,7 @@ class LocalServerFacts:
             address=self.address,
             port=0,
             rpc_port=self.server_port,
+            feature_level=self.feature_level,
             datacenter=self.datacenter,
         )
 
@@ -432,8 +434,9 @@ class Reconciler:
             self._too_old.add(server.name)
             logger.error(
                 "a server is kept out until it is upgraded, because this cluster has used a log "
-                "engine: server=%s",
+                "engine: server=%s feature_level=%d",
                 server.name,
+                server.feature_level,
             )
         return is_too_old
 

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 from typing import ClassVar, Final
 
+from registry.errors import NewerFormat
 from registry.state.access import (
     servers_only,
 )
-from registry.state.base import Command, Transaction
+from registry.state.base import FEATURE_LEVEL, Command, Transaction
 from registry.state.tables import u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -26,7 +27,30 @@ from registry.values.bounds import Unsigned
 _TABLE = STATE + encode_parts("level")
 _LEVEL = _TABLE + b"state"
 
-PLAIN_ROWS: Final = {_TABLE: u64_row}
+
+def _level_error(raw: bytes) -> str | None:
+    if (level := decode_u64(raw)) <= FEATURE_LEVEL:
+        return None
+    return (
+        f"the state has feature level {level}, this version has {FEATURE_LEVEL}: "
+        "run the newer version"
+    )
+
+
+def _level_row(key: bytes, value: bytes) -> int:
+    index = u64_row(key, value)
+    if error := _level_error(value):
+        raise ValueError(error)
+    return index
+
+
+PLAIN_ROWS: Final = {_TABLE: _level_row}
+
+
+def validate_state_level(reader: Reader, where: str) -> None:
+    """Raise `NewerFormat` if this version would apply commands differently from newer servers."""
+    if error := _level_error(reader.get(_LEVEL) or b""):
+        raise NewerFormat(f"{where}: {error}")
 
 
 def has_level(reader: Reader, level: int) -> bool:

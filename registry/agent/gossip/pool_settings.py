@@ -80,8 +80,12 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
         bootstrap=config.bootstrap or config.dev_mode,
         expect=config.bootstrap_expect,
         use_tls=bool(config.cert_file),
-        feature_level=FEATURE_LEVEL,
+        feature_level=announced_level(config),
     )
+
+
+def announced_level(config: AgentConfig) -> int:
+    return min(config.feature_level_max or FEATURE_LEVEL, FEATURE_LEVEL)
 
 
 def _swim(config: AgentConfig, gossip: Gossip, base: SwimConfig) -> SwimConfig:

@@ -10,7 +10,8 @@ temporary name, synced and renamed, so that it is always complete. One thread do
 the order of the calls. Callers wait only if they need the file to be durable.
 
 Earlier versions stored each registration as `services/HASH` or `checks/HASH`. These files are read
-too. The first change moves their content into `registrations`.
+too. The first change moves their content into `registrations`. With `feature_level_max` below 4,
+the agent keeps writing the old files instead, and moves `registrations` back into them.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ ERASE_AFTER_S = 60.0
 _REGISTRATIONS = "registrations"
 #: The kinds of records, and the directories in which earlier versions stored them.
 _SERVICES, _CHECKS = "services", "checks"
+#: An empty file among the old ones. Earlier versions cannot read it, and log its name as an error.
+_MOVED_NOTICE = "moved-to-the-file-registrations-by-a-newer-version"
 
 
 class StoredService(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +74,7 @@ class TtlState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 #: Records to change, by id: the new content, or None to remove the record.
-FileChanges = Mapping[str, msgspec.Struct | None]
+FileChanges = Mapping[str, msgspec.Struct | msgspec.Raw | None]
 
 
 def encode_change(services: FileChanges, checks: FileChanges) -> EncodedRecords:
@@ -110,7 +113,8 @@ class Persistence:
     Without a data directory nothing is stored; callers need not distinguish.
     """
 
-    def __init__(self, data_dir: Path | None) -> None:
+    def __init__(self, data_dir: Path | None, *, keeps_old_files: bool = False) -> None:
+        self._keeps_old_files = keeps_old_files
         self._is_stored = data_dir is not None
         self._directory = data_dir or Path()
         self._file = RecordFile(self._directory / _REGISTRATIONS)
@@ -139,11 +143,23 @@ class Persistence:
         services = {each.service.id: each for each in old_services.values()}
         checks = {each.check.id: each for each in old_checks.values()}
         self._file.update(encode_change(services, checks))
-        return (
+        found = (
             list(self._decoded(_SERVICES, StoredService)),
             list(self._decoded(_CHECKS, StoredCheck)),
             list(_read_files(self._states, TtlState).values()),
         )
+        if self._keeps_old_files and self._file.path.exists():
+            self._move_back()
+        return found
+
+    def _move_back(self) -> None:
+        services, checks = self._file.values(_SERVICES), self._file.values(_CHECKS)
+        _write_files(self._directory / _SERVICES, services)
+        _write_files(self._directory / _CHECKS, checks)
+        self._file.update(encode_change(dict.fromkeys(services), dict.fromkeys(checks)))
+        with _storage_errors("write", self._file.path):
+            self._file.rewrite()  # not deleted: it may have damaged lines
+            (self._directory / _SERVICES / _MOVED_NOTICE).unlink(missing_ok=True)
 
     def _decoded(self, kind: str, record: type[T]) -> Iterator[T]:
         for name, raw in self._file.values(kind).items():
@@ -156,8 +172,15 @@ class Persistence:
     async def save(self, *changes: EncodedRecords) -> None:
         """Store changes with one sync. They are durable on return. Raises `StorageError`."""
         if self._is_stored and changes:
-            await self._in_thread(lambda: self._append(changes))
+            write = self._write_old_files if self._keeps_old_files else self._append
+            await self._in_thread(lambda: write(changes))
             self._saved.set()
+
+    def _write_old_files(self, changes: Sequence[EncodedRecords]) -> None:
+        """As in earlier versions, a crash can keep a part of a change."""
+        for change in changes:
+            for kind, name, value in map(msgspec.json.decode, change.values()):
+                _write_files(self._directory / kind, {name: value})
 
     def _append(self, changes: Sequence[EncodedRecords]) -> None:
         with _storage_errors("write", self._file.path):
@@ -167,6 +190,8 @@ class Persistence:
 
     def _move_old_files(self) -> None:
         self._file.rewrite()
+        make_private_directory(self._directory / _SERVICES)
+        replace_private_file(self._directory / _SERVICES / _MOVED_NOTICE, b"")
         for path in self._old_files:
             path.unlink(missing_ok=True)
         for directory in {path.parent for path in self._old_files}:
@@ -250,6 +275,8 @@ def _read_files(directory: Path, kind: type[T]) -> dict[Path, T]:
         make_private_directory(directory)  # earlier versions made it readable for all users
     decoder = msgspec.json.Decoder(kind)
     for path in sorted(directory.glob("*")):
+        if path.name == _MOVED_NOTICE:
+            continue
         if path.suffix == ".tmp":
             path.unlink(missing_ok=True)  # an interrupted write, which was never acknowledged
         elif path.is_file() and (value := _read_file(path, decoder)) is not None:

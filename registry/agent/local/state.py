@@ -120,7 +120,7 @@ class LocalState:
         self._topics = TopicHub()
         self._check_types = check_types
         self._backend = backend
-        self._persistence = Persistence(data_dir)
+        self._persistence = Persistence(data_dir, keeps_old_files=not config.allows_level(4))
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.checks, self._install)
         #: Reports from before a restart, until their checks are restored.

@@ -26,12 +26,12 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
 
 
 def test_the_table_is_complete() -> None:
-    assert len(KEYS) == 347
+    assert len(KEYS) == 348
     assert Counter(key.use for key in KEYS.values()) == {
         "core": 249,
         "mesh": 47,
         "ent": 16,
-        "own": 24,
+        "own": 25,
         "old": 11,
     }
 

@@ -445,6 +445,12 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
             "acl.default_policy: 'x' is not one of allow, deny",
             id="policy",
         ),
+        pytest.param("feature_level_max = -1", "feature_level_max cannot be -1", id="level"),
+        pytest.param(
+            "feature_level_max = 3\nacl { enabled = true }",
+            "acl.enabled needs feature level 4",
+            id="held feature",
+        ),
         pytest.param('tls_min_version = "tls9"', "tls_min_version: 'tls9' is not one of", id="tls"),
         pytest.param('syslog_facility = "x"', "syslog_facility: 'X' is not one of", id="syslog"),
         pytest.param(

@@ -235,6 +235,20 @@ async def test_the_files_of_earlier_versions_are_moved(tmp_path: Path, clock: Ma
     second = await restarted(clock, tmp_path)
     assert (list(second.services), list(second.checks)) == (["web"], ["a"])
     assert not (tmp_path / "checks" / file_name("a")).exists()
+    (notice,) = (tmp_path / "services").iterdir()
+    assert "registrations" in notice.name
+
+
+async def test_a_held_level_moves_registrations_back(tmp_path: Path, clock: ManualClock) -> None:
+    first = await restarted(clock, tmp_path)
+    await first.add_service(service("web", ttl("a")))
+    await first.add_service(service("removed"))
+    held = await restarted(clock, tmp_path, feature_level_max=3)
+    await held.add_service(service("db"))
+    await held.remove_service("removed")
+    stored = {path.name for path in tmp_path.glob("*/*") if path.is_file()}
+    assert stored == set(map(file_name, ("web", "db", "a")))
+    assert sorted((await restarted(clock, tmp_path)).services) == ["db", "web"]
 
 
 @pytest.mark.parametrize("line", [b"\0\0\xff\n", b'[["services","bad",{"service":7}]]\n'])
