@@ -31,7 +31,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 	campaign simulate crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
-	engine-campaign engine-conformance-campaign \
+	engine-campaign engine-conformance-campaign upgrade-campaign \
 	leak-campaign random-campaign ui-campaign screenshots bench
 
 # Without compiled modules each command and each agent takes three times as long to start.
@@ -192,6 +192,9 @@ restore-campaign: $(VENV)/.test  ## kill a server 50 times in the middle of a re
 
 stranger-campaign: $(VENV)/.test  ## hostile neighbours on every port of a cluster, ten times in random order
 	REGISTRY_STRANGERS_ROUNDS=10 $(BIN)/python -m pytest tests/cluster/test_strangers.py -s
+
+upgrade-campaign: $(VENV)/.test  ## from the last release's wheel to the present one and back, repeatedly, under load
+	REGISTRY_UPGRADE_ROUNDS=3 $(BIN)/python -m pytest tests/upgrades/test_rolling.py -s --timeout=1800
 
 random-campaign: $(VENV)/.test  ## every test by chance with other values, RANDOM_RUNS=20 times
 	for run in $$(seq $(RANDOM_RUNS)); do \

@@ -31,6 +31,7 @@ SLOW = [
     "simulation",
     "clients",
     "cluster",
+    "upgrades",
     "plugins",
     "examples",
 ]

@@ -39,6 +39,7 @@ def copy_registry(directory: Path) -> Path:
 def install_from(source: Path, target: Path) -> Path:
     """Install a package from its sources, without network access and without its dependencies."""
     options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir"]
+    options.append("--no-compile")  # a test imports only a part of the modules
     command = [sys.executable, "-m", "pip", "install", *options, "--target", str(target)]
     done = subprocess.run([*command, str(source)], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

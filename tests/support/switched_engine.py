@@ -32,10 +32,15 @@ def registry_log_engines():
 """
 
 
-def agent_with_engine(directory: Path, **config: object) -> AgentProcess:
+def write_plugin(directory: Path) -> Path:
+    """Return a new directory for `-plugin-dir`."""
     plugins = directory / "engine"
     plugins.mkdir()
     (plugins / "switched.py").write_text(_PLUGIN)
+    return plugins
+
+
+def agent_with_engine(directory: Path, **config: object) -> AgentProcess:
     config.setdefault("performance", {"rpc_hold_timeout": "1s"})
-    arguments = ("-dev", "-ui", f"-plugin-dir={plugins}")
+    arguments = ("-dev", "-ui", f"-plugin-dir={write_plugin(directory)}")
     return AgentProcess(directory, arguments=arguments, config=config)

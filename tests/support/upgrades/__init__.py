@@ -1,0 +1,1 @@
+"""Earlier versions from the git history, and the data that they wrote."""

@@ -1,0 +1,191 @@
+"""Records what a version stores and answers, as a text file in `tests/upgrades/testdata`.
+
+    PYTHONPATH=tests python -m support.upgrades.stored COMMIT [--migrated]
+
+With `--migrated`, the log moves to an engine and back, which gives store format 2.
+
+Bytes are escaped as in URLs. The store is kept as its pairs, not as the files of RocksDB. Only the
+rolling upgrade opens such files of another version.
+"""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import io
+import tarfile
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from urllib.parse import quote, unquote_to_bytes
+
+import msgspec
+
+from registry.client import Client
+from registry.private_files import make_private_directory, replace_private_file
+from registry.storage.format import FORMAT_KEY
+from registry.storage.rocks import RocksStore
+from registry.storage.store import Batch
+from registry.testing.process import AgentProcess
+from support.packages import REPOSITORY
+from support.switched_engine import write_plugin
+from support.upgrades.releases import install_commit, level_of
+
+DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
+
+_MASTER = "00000000-0000-4000-8000-000000000001"
+_READER = "00000000-0000-4000-8000-000000000002"
+
+
+class StoredVersion(msgspec.Struct, frozen=True):
+    """The data directory of a single server, its snapshot, and its answers by path."""
+
+    command: str
+    level: int
+    files: dict[str, str]
+    store: dict[str, str]
+    snapshot: dict[str, str]
+    answers: dict[str, Any]
+
+    @property
+    def store_format(self) -> int:
+        return int(self.store[FORMAT_KEY.decode()])
+
+    def write_directory(self, data_dir: Path) -> None:
+        for name, content in self.files.items():
+            make_private_directory((data_dir / name).parent)
+            replace_private_file(data_dir / name, unquote_to_bytes(content))
+        batch = Batch()
+        for key, value in self.store.items():
+            batch.put(unquote_to_bytes(key), unquote_to_bytes(value))
+        with closing(RocksStore.open(data_dir / "store")) as store:
+            store.write(batch)
+            store.sync()
+
+    def archive(self) -> bytes:
+        packed = io.BytesIO()
+        with tarfile.open(fileobj=packed, mode="w:gz") as tar:
+            for name, text in self.snapshot.items():
+                member, content = tarfile.TarInfo(name), unquote_to_bytes(text)
+                member.size = len(content)
+                tar.addfile(member, io.BytesIO(content))
+        return packed.getvalue()
+
+
+def config_for(level: int, directory: Path) -> dict[str, object]:
+    """Turn on access control and secret values if the level has them. Requests need no token."""
+    if level < 4:
+        return {}
+    replace_private_file(directory / "keys", base64.b64encode(bytes(range(32))))
+    tokens = {"master": _MASTER, "default": _MASTER}
+    return {
+        "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+        "secrets": {"key_file": str(directory / "keys")},
+    }
+
+
+def fill(client: Client, level: int) -> dict[str, Any]:
+    """Store one thing of each kind. Returns the answers that show them, by path."""
+
+    def put(path: str, **body: object) -> Any:
+        response = client.put(f"/v1/{path}", json_body=body)
+        return response.json() if response.body else None
+
+    service = {"Service": "db", "Port": 5432, "Tags": ["main"], "Meta": {"zone": "a"}}
+    check = {"Name": "disk", "Status": "warning", "ServiceID": "db", "Output": "90 %"}
+    put("catalog/register", Node="far", Address="192.0.2.1", Service=service, Check=check)
+    session = put("session/create", Node="far", Checks=["disk"], NodeChecks=[], TTL="24h")["ID"]
+    assert put(f"kv/app/lock?acquire={session}")
+    client.kv_put("app/größe", b"\x00\xff", flags=2**63)
+    client.kv_put("app/deleted", b"")
+    client.kv_delete("app/deleted")
+    client.put("/v1/txn", json_body=[{"KV": {"Verb": "set", "Key": "app/txn", "Value": "YQ=="}}])
+    client.request("POST", "/v1/query", json_body={"Name": "near", "Service": {"Service": "db"}})
+    put("config", Kind="service-defaults", Name="db", Protocol="http")
+    put("agent/service/register", Name="web", Port=80, Tags=["a"], Check={"TTL": "876000h"})
+    put("agent/check/update/service:web", Status="passing", Output="fine")
+    put("agent/service/maintenance/web?enable=true&reason=repair")
+    put("agent/service/register", Name="removed")
+    put("agent/service/deregister/removed")
+    paths = ["kv/app/?recurse", "health/service/db", "session/node/far", "query"]
+    paths += ["config/service-defaults", "agent/services", "agent/checks"]
+    if level >= 4:
+        put("acl/policy", Name="reader", Rules='key "app/txn" { policy = "read" }')
+        put("acl/role", Name="readers", Policies=[{"Name": "reader"}])
+        put("acl/token", SecretID=_READER, Roles=[{"Name": "readers"}])
+        put("kv/app/password?secret", word="example")
+        paths += [f"acl/token/self?token={_READER}", f"kv/app/?keys&token={_READER}"]
+    answers = {path: client.get(f"/v1/{path}").json() for path in paths}
+    assert all(answers.values()), answers
+    return answers
+
+
+def answers_now(client: Client, recorded: dict[str, Any]) -> dict[str, Any]:
+    """Ask for the same paths. Fields that a later version has added are left out."""
+    return {path: _like(client.get(f"/v1/{path}").json(), old) for path, old in recorded.items()}
+
+
+def _like(new: Any, old: Any) -> Any:
+    if isinstance(new, dict) and isinstance(old, dict):
+        # Fields begin with a capital. The other keys are data, such as the ids of services.
+        kept = (key for key in new if key in old or not key[0].isupper())
+        return {key: _like(new[key], old.get(key)) for key in kept}
+    if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
+        return list(map(_like, new, old))
+    return new
+
+
+def snapshot_of(client: Client) -> dict[str, str]:
+    """Return the files in a new snapshot."""
+    with tarfile.open(fileobj=io.BytesIO(client.get("/v1/snapshot").body)) as tar:
+        return _escaped((each.name, file.read()) for each in tar if (file := tar.extractfile(each)))
+
+
+def _escaped(pairs: Iterable[tuple[str | bytes, bytes]]) -> dict[str, str]:
+    safe = ' "/:,=[]{}'
+    return {quote(key, safe): quote(value, safe) for key, value in pairs}
+
+
+def record(commit: str, root: Path, *, migrated: bool) -> StoredVersion:
+    site = install_commit(commit, root / "site")
+    level = level_of(site)
+    engine = [f"-plugin-dir={write_plugin(root)}"] if migrated else []
+    with AgentProcess(
+        root,
+        arguments=("-server", "-bootstrap", *engine),
+        config=config_for(level, root),
+        prefix=("env", f"PYTHONPATH={site}"),
+    ) as agent:
+        answers = fill(agent.client, level)
+        for target in ("switched", "raft") if migrated else ():
+            agent.run("operator", "migrate", f"-to={target}")
+        snapshot = snapshot_of(agent.client)
+        agent.stop()
+    with closing(RocksStore.open(agent.data_dir / "store", read_only=True)) as store:
+        pairs = _escaped(store.scan(b""))
+    # Left out: the explanations for operators, and most of the reserve in `registrations`.
+    files = _escaped(
+        (str(path.relative_to(agent.data_dir)), path.read_bytes().replace(bytes(30), b""))
+        for path in sorted(agent.data_dir.rglob("*"))
+        if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
+    )
+    command = f"python -m support.upgrades.stored {commit}{' --migrated' * migrated}"
+    return StoredVersion(command, level, files, pairs, snapshot, answers)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("--migrated", action="store_true")
+    options = parser.parse_args()
+    with TemporaryDirectory() as root:
+        stored = record(options.commit, Path(root), migrated=options.migrated)
+    path = DIRECTORY / f"level-{stored.level}-format-{stored.store_format}-{options.commit}.json"
+    path.write_bytes(msgspec.json.format(msgspec.json.encode(stored), indent=1) + b"\n")
+    print(path)
+
+
+if __name__ == "__main__":
+    main()
