@@ -103,6 +103,18 @@ class Upgrade:
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
             await asyncio.to_thread(self._check, agent)
 
+    async def restart_all(self, version: Version) -> None:
+        await self.load.progress()
+        for agent in reversed(self.cluster.agents):
+            self.restarts += 1
+            await asyncio.to_thread(self._change_services, agent)
+        for agent in reversed(self.cluster.agents):
+            await asyncio.to_thread(agent.stop)
+            version.install(agent)
+        await asyncio.to_thread(self.cluster.start)
+        for agent in self.cluster.agents:
+            await asyncio.to_thread(self._check, agent)
+
     def _change_services(self, agent: AgentProcess) -> None:
         names = self.services[agent.name]
         if len(names) > 1:
@@ -159,7 +171,8 @@ async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
         load = upgrade.load
         async with load.running():
             for version in route:
-                await upgrade.roll(version)
+                # The first 0.2.0 cannot prove its identity, so newer servers ignore its messages.
+                await (upgrade.roll if level > 1 else upgrade.restart_all)(version)
                 for server in cluster.servers:
                     tags = server.client.get("/v1/agent/self").json()["Member"]["Tags"]
                     assert int(tags.get("ft_commands", 1)) == (

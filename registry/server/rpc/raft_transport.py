@@ -202,7 +202,8 @@ class RpcTransport:
     def _count_unidentified(self, caller: Caller) -> None:
         if not self._unidentified:  # log only the first, or an attacker could fill the log
             logger.warning(
-                "ignored raft messages from a sender that is not a verified server: peer=%s",
+                "ignored raft messages from a sender that is not a verified server, or is too "
+                "old to prove it: peer=%s",
                 caller.address,
             )
         self._unidentified += 1

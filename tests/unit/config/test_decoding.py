@@ -28,10 +28,10 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
 def test_the_table_is_complete() -> None:
     assert len(KEYS) == 348
     assert Counter(key.use for key in KEYS.values()) == {
-        "core": 249,
+        "core": 250,
         "mesh": 47,
         "ent": 16,
-        "own": 25,
+        "own": 24,
         "old": 11,
     }
 

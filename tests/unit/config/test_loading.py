@@ -447,7 +447,7 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
         ),
         pytest.param("feature_level_max = -1", "feature_level_max cannot be -1", id="level"),
         pytest.param(
-            "feature_level_max = 3\nacl { enabled = true }",
+            "acl { enabled = true }\nfeature_level_max = 3",
             "acl.enabled needs feature level 4",
             id="held feature",
         ),

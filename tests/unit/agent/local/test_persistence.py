@@ -246,7 +246,7 @@ async def test_a_held_level_moves_registrations_back(tmp_path: Path, clock: Manu
     held = await restarted(clock, tmp_path, feature_level_max=3)
     await held.add_service(service("db"))
     await held.remove_service("removed")
-    stored = {path.name for path in tmp_path.glob("*/*") if path.is_file()}
+    stored = {path.name for kind in ("services", "checks") for path in (tmp_path / kind).iterdir()}
     assert stored == set(map(file_name, ("web", "db", "a")))
     assert sorted((await restarted(clock, tmp_path)).services) == ["db", "web"]
 
