@@ -1,4 +1,7 @@
-"""Check whether a history of reads and writes of one register is linearizable.
+"""Check whether a history is linearizable.
+
+`explain_calls` searches for an order of calls on keys, locks and sessions. `explain_violation` is
+a shortcut for plain reads and writes of one register, and works as follows.
 
 Every write has a different value, so each read identifies its write. A write and its reads form a
 *cluster*; let `first_end` be the earliest end and `last_start` the latest start in it. In any
@@ -16,9 +19,11 @@ exponential; `tests/unit/testing` compares the two.
 
 from __future__ import annotations
 
+import heapq
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 #: End of an operation with an unknown outcome: it may take effect at any later time.
 NEVER = 1 << 62
@@ -87,3 +92,94 @@ def _conflict(zones: list[_Zone]) -> str | None:
                     f"{zone.high}"
                 )
     return None
+
+
+#: The value of a key and the session that holds it, or "". None if the key is missing.
+Content = tuple[str, str] | None
+
+#: The keys and the live sessions.
+_State = tuple[frozenset[tuple[str, tuple[str, str]]], frozenset[str]]
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A part of a call. A read is an "expect" of its answer; a cas is an "expect" and a "set"."""
+
+    verb: Literal["expect", "set", "delete", "lock", "unlock", "create", "destroy"]
+    key: str = ""
+    value: str = ""
+    session: str = ""
+    content: Content = None
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """Steps that take effect together or not at all. `end` is `NEVER` if the outcome is unknown.
+
+    The expiry of a session is a "destroy" with an unknown outcome that starts after the TTL.
+    """
+
+    steps: tuple[Step, ...]
+    start: int
+    end: int
+    is_refused: bool = False
+
+
+def _apply(state: _State, steps: tuple[Step, ...]) -> _State | None:
+    """Return the next state, or None if the registry must refuse the steps."""
+    keys, sessions = dict(state[0]), state[1]
+    for step in steps:
+        holder = keys.get(step.key, ("", ""))[1]
+        match step.verb:
+            case "expect" if keys.get(step.key) == step.content:
+                pass
+            case "set":
+                keys[step.key] = step.value, holder
+            case "delete":
+                keys.pop(step.key, None)
+            case "lock" if step.session in sessions and holder in ("", step.session):
+                keys[step.key] = step.value, step.session
+            case "unlock" if holder == step.session:
+                keys[step.key] = step.value, ""
+            case "create":
+                sessions |= {step.session}
+            case "destroy":
+                sessions -= {step.session}
+                keys |= {key: (was[0], "") for key, was in keys.items() if was[1] == step.session}
+            case _:
+                return None
+    return frozenset(keys.items()), sessions
+
+
+def explain_calls(history: Sequence[Call], tries_max: int = 300_000) -> str | None:
+    """Return None if the calls have a linear order; otherwise the reason, or "undecided: …".
+
+    This is the search of Wing and Gong with a cache of visited states. Orders with fewer unknown
+    calls come first, because such a call can still be used later.
+    """
+    calls = sorted(history, key=lambda call: call.end)
+    known = sum(call.end != NEVER for call in calls)
+    # Each item: the number of unknown calls used, a negated bit for each ordered call, a serial.
+    queue: list[tuple[int, int, int, _State]] = [(0, 0, 0, (frozenset(), frozenset()))]
+    visited: dict[tuple[int, _State], list[int]] = {}
+    tries = furthest = 0
+    while queue:
+        _, negated, _, state = heapq.heappop(queue)
+        done = -negated
+        first = (~done & (done + 1)).bit_length() - 1
+        if first >= known:
+            return None
+        earlier = visited.setdefault((done % (1 << known), state), [])
+        if any(each & done == each for each in earlier):
+            continue
+        earlier.append(done)
+        furthest = max(furthest, first)
+        for number, call in enumerate(calls[first:], first):
+            if done >> number & 1 or call.start > calls[first].end:
+                continue
+            if (tries := tries + 1) > tries_max:
+                return f"undecided: no order of {len(calls)} calls after {tries_max} tries"
+            after, more = _apply(state, call.steps), done | 1 << number
+            if (after is None) == call.is_refused:
+                heapq.heappush(queue, ((more >> known).bit_count(), -more, tries, after or state))
+    return f"no order explains {calls[furthest]}"

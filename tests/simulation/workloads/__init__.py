@@ -4,5 +4,17 @@ from simulation.workloads.base import Workload
 from simulation.workloads.inserts import Inserts
 from simulation.workloads.registers import Registers
 from simulation.workloads.services import Services
+from simulation.workloads.sessions import SessionLives
+from simulation.workloads.stale_reads import StaleReads
+from simulation.workloads.transactions import TransactionHistories
+from simulation.workloads.watches import BlockingReads
 
-WORKLOADS: list[type[Workload]] = [Registers, Inserts, Services]
+WORKLOADS: list[type[Workload]] = [
+    Registers,
+    Inserts,
+    Services,
+    TransactionHistories,
+    BlockingReads,
+    StaleReads,
+    SessionLives,
+]

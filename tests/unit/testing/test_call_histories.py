@@ -1,0 +1,34 @@
+"""The search accepts right histories of locks and transactions, and rejects wrong ones."""
+
+import pytest
+
+from support.linearizability import NEVER, Call, Step, explain_calls
+
+LOCK, STEAL = Step("lock", "a", "1", "s"), Step("lock", "a", "2", "t")
+END, MISSING = Step("destroy", session="s"), Step("expect", "a")
+WRITE, WRITTEN = Step("set", "b", "1"), Step("expect", "b", content=("1", ""))
+LOCKED = [Call((Step("create", session="s"), Step("create", session="t"), LOCK), 0, 1)]
+TXN = Call((Step("delete", "a"), WRITE), 2, NEVER)
+RIGHT_AND_WRONG = {
+    "two holders": ([], Call((STEAL,), 2, 3, True), Call((STEAL,), 2, 3)),
+    "early expiry": ([Call((END,), 5, NEVER)], Call((STEAL,), 6, 7), Call((STEAL,), 2, 3)),
+    "ended session": ([Call((END,), 2, 3)], Call((LOCK,), 2, 5), Call((LOCK,), 4, 5)),
+    "outdated cas": ([], Call((MISSING, WRITE), 0, 3), Call((MISSING, WRITE), 2, 3)),
+    "refusal without cause": ([], Call((LOCK,), 2, 3), Call((LOCK,), 2, 3, True)),
+    "half a transaction": (
+        [TXN, Call((MISSING,), 3, 4)],
+        Call((WRITTEN,), 5, 6),
+        Call((Step("expect", "b"),), 5, 6),
+    ),
+}
+
+
+@pytest.mark.parametrize("name", RIGHT_AND_WRONG)
+def test_the_last_call_decides(name: str) -> None:
+    before, right, wrong = RIGHT_AND_WRONG[name]
+    assert explain_calls([*LOCKED, *before, right]) is None
+    assert "no order explains" in str(explain_calls([*LOCKED, *before, wrong]))
+
+
+def test_an_unfinished_search_is_no_pass() -> None:
+    assert "undecided" in str(explain_calls(LOCKED, tries_max=0))
