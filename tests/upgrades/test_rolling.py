@@ -12,13 +12,14 @@ import random
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from registry.client import ApiError
+from registry.client import ApiError, Client
+from registry.server.leader import REAP_INTERVAL_SECONDS
+from registry.state.backup.dump import read_dump
 from registry.state.base import FEATURE_LEVEL
-from registry.state.level import has_level
-from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 from support.history_load import HistoryLoad, wait_for_equal_state
@@ -26,7 +27,7 @@ from support.kv_load import RetryingClient
 from support.packages import REPOSITORY, install_registry
 from support.seeds import seed_from
 from support.upgrades.releases import LAST_RELEASE, history_error, install_commit, level_of
-from support.upgrades.stored import answers_now, config_for, fill
+from support.upgrades.stored import answers_now, config_for, fill, snapshot_of
 
 RELEASE = os.environ.get("REGISTRY_UPGRADE_FROM") or LAST_RELEASE
 ROUNDS = int(os.environ.get("REGISTRY_UPGRADE_ROUNDS", "1"))
@@ -51,6 +52,11 @@ class Version(NamedTuple):
         (agent.root / "site").unlink(missing_ok=True)
         (agent.root / "site").symlink_to(self.site)
         agent.write_config("20-version.json", self.config)
+
+
+def level_of_state(client: Client) -> int:
+    rows = dict(read_dump([unquote_to_bytes(snapshot_of(client)["state.bin"])]))
+    return int.from_bytes(rows.get(b"slevel\0\0state", b"\1"))
 
 
 async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> None:
@@ -168,11 +174,15 @@ async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
         agent.write_config("30-secrets.json", secrets if agent in cluster.servers else {})
     with cluster:
         upgrade = Upgrade(cluster, level)
-        load = upgrade.load
+        load, state_level = upgrade.load, level
         async with load.running():
             for version in route:
                 # The first 0.2.0 cannot prove its identity, so newer servers ignore its messages.
                 await (upgrade.roll if level > 1 else upgrade.restart_all)(version)
+                state_level = FEATURE_LEVEL if version is new else state_level
+                async with asyncio.timeout(2 * REAP_INTERVAL_SECONDS):  # the leader tries so often
+                    while level_of_state(upgrade.client) != state_level:  # noqa: ASYNC110 - a process
+                        await asyncio.sleep(1)
                 for server in cluster.servers:
                     tags = server.client.get("/v1/agent/self").json()["Member"]["Tags"]
                     assert int(tags.get("ft_commands", 1)) == (
@@ -187,5 +197,3 @@ async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
         f"snapshots installed; {load}; seed {SEED}"
     )
     assert "Traceback" not in logs
-    with closing(RocksStore.open(cluster.servers[0].data_dir / "store")) as store:
-        assert has_level(store, FEATURE_LEVEL) if IS_LONG else not has_level(store, level + 1)
