@@ -3,6 +3,9 @@
 from registry.raft.logged.calls import EngineCalls
 from registry.raft.logged.holder import ClaimHolder
 from registry.raft.shell.group_commit import GroupCommit
+from registry.server.expiry import SessionTimers
+from registry.server.reading.reads import Reads, is_fresh_enough
+from registry.state import sessions
 from registry.state.machine import StateMachine
 from registry.testing.memory_engine import LogInMemory
 from support.safety_rules import RULES, Rule
@@ -13,6 +16,35 @@ MUTATIONS = RULES | {
     "fencing": Rule(
         "the engine takes appends of an old epoch",
         [(LogInMemory.append, _APPEND_RULE, "first != self.end + 1")],
+    ),
+    "lock-delay": Rule(
+        "a lock is free as soon as its session ends",
+        [(sessions.end_session, "delay_ms > 0", "False")],
+    ),
+    "first-contact": Rule(
+        "a server that never heard a leader answers stale reads",
+        [(is_fresh_enough, "NEVER_MS - 1", "NEVER_MS")],
+    ),
+    "session-ttl": Rule(
+        "a session ends before its TTL",
+        [
+            (SessionTimers.end_after, "+ seconds", "+ seconds / 4"),
+            (sessions._was_renewed, "raw is not None", "False"),
+        ],
+    ),
+    "expiry-groups": Rule(
+        "sessions that are due together end one by one",
+        [(SessionTimers._take_due, ">= GROUP_MAX", ">= 1")],
+    ),
+    "wait-first": Rule(
+        "a blocking read yields after it has read, and registers only then",
+        [
+            (
+                Reads.read,
+                "has_slept = True",
+                "has_slept = True; await asyncio.sleep(0.002); waiter.event.clear()",
+            )
+        ],
     ),
     "position": Rule(
         "the engine takes an append twice",

@@ -251,7 +251,7 @@ class AntiEntropy:
                 self._local.override_tags(service, there.tags or ())
             if there is None or _plain(_catalog_service(service)) != _plain(there):
                 self._local.unsynced_services[service_id] = service
-        for service_id in remote.keys() - self._local.services.keys():
+        for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
                 self._local.removed_services.add(service_id)
 
@@ -260,7 +260,7 @@ class AntiEntropy:
             there = remote.get(check_id)
             if there is None or not _same_check(check, there):
                 self._local.mark_unsynced(check)
-        for check_id in remote.keys() - self._local.checks.keys():
+        for check_id in sorted(remote.keys() - self._local.checks.keys()):
             there = remote[check_id]
             if check_id != SERF_CHECK_ID and there.service_id != SERVERS_SERVICE_ID:
                 self._local.removed_checks[check_id] = there.service_id

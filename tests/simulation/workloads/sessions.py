@@ -47,11 +47,27 @@ class SessionLives(Workload):
         await self.cluster.within(_LIFE_MAX_S, "session", self._survivor_error)
         if self.chance.random() < 0.3:
             await self._verify_lock_delay()
+        if self.chance.random() < 0.04:
+            await self._verify_many_ends()
+
+    async def _verify_many_ends(self) -> None:
+        """On slow disks, these sessions end in time only if they share the syncs."""
+        await self._create()
+        async with asyncio.TaskGroup() as group:
+            for _ in range(150):
+                group.create_task(self._create())
+        for server in self.cluster.servers:
+            server.job_s_max += 0.5
+        await asyncio.sleep(20)
+        await self.cluster.within(_LIFE_MAX_S - 20, "session", self._survivor_error)
+        for server in self.cluster.servers:
+            server.job_s_max -= 0.5
+        self.cluster.note("sessions ended together")
 
     async def _survivor_error(self) -> str:
         if left := (await self.cluster.read("/v1/session/node/holder")).json():
             await asyncio.sleep(2)
-        return f"these sessions do not end: {left}" if left else ""
+        return f"{len(left)} sessions do not end, such as {left[0]}" if left else ""
 
     async def _verify_lock_delay(self) -> None:
         """The delay is measured on the leaders' wall clocks, so it needs a time without jumps."""

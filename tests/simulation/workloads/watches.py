@@ -73,6 +73,14 @@ class BlockingReads(Workload):
     async def verify(self) -> None:
         if self._tasks:
             await self.cluster.within(90, "watch", self._lag_error)
+            # The second change may come while the watchers are still reading the first one.
+            for _ in range(2):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(self._change(removes=False))
+                    await asyncio.sleep(self.chance.uniform(0, 0.005))
+                    await self._change(removes=self.chance.random() < 0.5)
+                await asyncio.sleep(0.1)
+                await self.cluster.within(90, "watch", self._lag_error)
         for task in self._tasks:
             task.cancel()
 
