@@ -31,7 +31,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 	campaign simulate crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
-	engine-campaign engine-conformance-campaign soak-campaign upgrade-campaign \
+	engine-campaign engine-conformance-campaign soak-campaign fault-campaign upgrade-campaign \
 	leak-campaign random-campaign ui-campaign screenshots bench
 
 # Without compiled modules each command and each agent takes three times as long to start.
@@ -174,6 +174,9 @@ leak-campaign: $(VENV)/.test  ## 20,000 requests with random weak tokens must no
 
 network-campaign: $(VENV)/.test  ## a cluster whose network is cut, slow and lossy, for minutes
 	REGISTRY_NETWORK_LONG=1 $(BIN)/python -m pytest tests/cluster/test_network.py -s
+
+fault-campaign: $(VENV)/.test  ## 100 faults of real processes, networks, disks and clocks; see build/faults.html
+	REGISTRY_FAULT_ROUNDS=100 $(BIN)/python -m pytest tests/cluster/test_real_faults.py -s
 
 soak-campaign: $(VENV)/.test  ## 30 minutes of steady load; memory, descriptors and threads stay flat
 	REGISTRY_SOAK_SECONDS=1800 $(BIN)/python -m pytest tests/cluster/test_soak.py -s

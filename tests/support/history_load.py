@@ -16,6 +16,7 @@ from base64 import b64encode
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
+from typing import NamedTuple
 
 from registry.client import Client
 from registry.testing.process import AgentProcess, wait_until
@@ -42,12 +43,21 @@ def _set(key: str, value: str) -> object:
     return {"KV": {"Verb": "set", "Key": key, "Value": b64encode(value.encode()).decode()}}
 
 
+class TimedAttempt(NamedTuple):
+    agent: str
+    kind: str
+    began_s: float
+    took_s: float
+    error: str
+
+
 class HistoryClient:
     """One connection to one agent."""
 
     def __init__(self, load: HistoryLoad, agent: AgentProcess) -> None:
         self._load, self._agent = load, agent
         self._wire: Wire | None = None
+        self._socket_path = agent.client.settings.address.partition("unix://")[2]
         self.successes = 0
 
     async def succeed(self, kind: str, key: str) -> None:
@@ -60,17 +70,24 @@ class HistoryClient:
 
     async def attempt(self, kind: str, key: str) -> bool:
         """Record one operation, and return whether it succeeded."""
+        began_s, error = time.monotonic(), ""
         try:
             async with asyncio.timeout(_REQUEST_S_MAX):
                 if self._wire is None:
-                    address = self._agent.address, self._agent.ports["http"]
-                    self._wire = Wire(*await asyncio.open_connection(*address))
+                    self._wire = await self._connect()
                 await (self._write if kind in WRITES else self._read)(kind, key)
         except (OSError, asyncio.IncompleteReadError) as problem:
-            self._load.errors[repr(problem)] += 1
+            error = repr(problem)
+            self._load.errors[error] += 1
             self.close()
-            return False
-        return True
+        took_s = time.monotonic() - began_s
+        self._load.attempts.append(TimedAttempt(self._agent.name, kind, began_s, took_s, error))
+        return not error
+
+    async def _connect(self) -> Wire:
+        if self._socket_path:
+            return Wire(*await asyncio.open_unix_connection(self._socket_path))
+        return Wire(*await asyncio.open_connection(self._agent.address, self._agent.ports["http"]))
 
     def close(self) -> None:
         if self._wire is not None:
@@ -126,6 +143,7 @@ class HistoryLoad:
         self.indexes = dict.fromkeys(self.keys, 0)  # the highest one that any client saw
         self.receipts: dict[str, int] = {}  # with the index of the acknowledgement
         self.numbers = itertools.count()
+        self.attempts: list[TimedAttempt] = []
         self.errors: Counter[str] = Counter()
         self.longest_wait_s = 0.0  # of one operation, with its retries
         self._clients = [HistoryClient(self, agent) for agent in (*agents, *agents)]

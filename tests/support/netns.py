@@ -26,6 +26,7 @@ import subprocess
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import TracebackType
@@ -133,6 +134,20 @@ class NamespaceNetwork:
         self._links |= {(sender, receiver): CUT for receiver in receivers}
         return self._apply()
 
+    def counts(self) -> Counts:
+        return self._apply()
+
+    def move(self, address: str) -> str:
+        """Give a node its other address, and return it: 10.83.0.1 and 10.83.0.101 alternate."""
+        number = _number_of(address)
+        new = f"10.83.0.{(int(address.rpartition('.')[2]) + 100) % 200}"
+        node = self._namespace_of(address)
+        for verb, each in (("delete", address), ("add", new)):
+            _ip("address", verb, f"{each}/24", "dev", f"cable{number}", within=node)
+        self.addresses[number - 1] = new
+        self.hosts[number - 1] = replace(self.hosts[number - 1], address=new)
+        return new
+
     def _apply(self) -> Counts:
         rules = [
             Rule(_number_of(sender), _number_of(receiver), link)
@@ -205,7 +220,7 @@ class NamespaceNetwork:
 
 
 def _number_of(address: str) -> int:
-    return int(address.rpartition(".")[2])
+    return int(address.rpartition(".")[2]) % 100
 
 
 def _end(relay: subprocess.Popen[bytes]) -> None:

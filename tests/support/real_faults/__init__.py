@@ -1,0 +1,1 @@
+"""Faults of real processes, networks, disks and clocks, for `cluster/test_real_faults.py`."""
