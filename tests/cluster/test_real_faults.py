@@ -21,10 +21,11 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from support.history_load import HistoryLoad, wait_for_equal_state
+from support.history_load import HistoryClient, HistoryLoad, wait_for_equal_state
 from support.netns import NamespaceNetwork, unavailable_reason
 from support.real_faults.faults import RealFaults
 from support.real_faults.report import FaultTimeline
+from support.recording import Recorder
 from support.seeds import seed_from
 
 ROUNDS = int(os.environ.get("REGISTRY_FAULT_ROUNDS", "3"))
@@ -38,20 +39,30 @@ class FaultRounds:
         self._faults, self._cluster, self._rng = faults, faults.cluster, rng
         self.load = HistoryLoad(faults.cluster.agents, "faults/", random.Random(SEED))
         self.timeline = FaultTimeline(self.load.attempts)
+        self.recorder = Recorder(random.Random(SEED), time.monotonic_ns)
+        self._is_over = False
 
     async def run(self) -> None:
         names = CHOSEN.split(",") if CHOSEN else list(self._faults.by_name)
         assert set(names) <= set(self._faults.by_name), "REGISTRY_FAULTS has an unknown name"
         async with self.load.running(), asyncio.TaskGroup() as group:
-            servers = enumerate(self._cluster.servers, 1)
-            observers = [group.create_task(self._observe(*each)) for each in servers]
+            for number, server in enumerate(self._cluster.servers, 1):
+                group.create_task(self._observe(number, server))
+            for agent in self._cluster.agents:
+                group.create_task(self._record(HistoryClient(self.load, agent)))
             for number in range(ROUNDS):
                 if number % len(names) == 0:
                     self._rng.shuffle(names)
                 await self._round(number + 1, names[number % len(names)])
             await self.load.progress()
-            for observer in observers:
-                observer.cancel()
+            self._is_over = True  # a cancelled step would be missing from the history
+        await self.recorder.read_all(HistoryClient(self.load, self._cluster.clients[0]).send_once)
+
+    async def _record(self, client: HistoryClient) -> None:
+        """Run the simulator's workload of keys, locks, sessions and transactions."""
+        while not self._is_over:
+            await self.recorder.step(client.send_once)
+            await asyncio.sleep(0.4)
 
     async def _round(self, number: int, name: str) -> None:
         leader = await asyncio.to_thread(self._cluster.leader)
@@ -69,7 +80,7 @@ class FaultRounds:
                 self.timeline.faults.append((began_s, time.monotonic(), name, target))
 
         async with self.load.full_speed():  # the fault begins while requests are under way
-            fault = asyncio.create_task(asyncio.to_thread(impair))
+            fault = asyncio.get_running_loop().run_in_executor(None, impair)
             await asyncio.wait([fault], timeout=0.1)
         await fault
         await asyncio.to_thread(wait_until, self._is_whole, f"recovery from {name}", seconds=90)
@@ -81,7 +92,7 @@ class FaultRounds:
 
     async def _observe(self, number: int, server: AgentProcess) -> None:
         client = server.client
-        while True:
+        while not self._is_over:
             with suppress(AgentUnreachable, ApiError):
                 answer = await asyncio.to_thread(client.get, "/v1/status/leader", timeout=1)
                 if answer.json() == rpc_address(server):
@@ -102,14 +113,17 @@ def test_real_faults_lose_nothing(tmp_path: Path) -> None:
             with faults.cluster as cluster:
                 asyncio.run(rounds.run())
                 assert rounds.load.violations(cluster.leader().client) == []
+                assert rounds.recorder.violation() is None
                 wait_for_equal_state(cluster.servers)
         except BaseException:
             verdict = f"FAILED; the logs are in {tmp_path}\n{traceback.format_exc()}"
             raise
         finally:
+            calls = sum(len(part.calls) for part in rounds.recorder.rounds)
             summary = (
                 f"{verdict}\n{len(rounds.timeline.faults)} rounds, REGISTRY_FAULT_SEED={SEED}\n"
-                f"{rounds.load}\nskipped: {faults.skipped or 'nothing'}"
+                f"{rounds.load}\n{calls} calls in histories with locks and sessions (not drawn)\n"
+                f"skipped: {faults.skipped or 'nothing'}"
             )
             REPORT.parent.mkdir(exist_ok=True)
             REPORT.write_text(rounds.timeline.html(summary))

@@ -123,10 +123,22 @@ class HistoryClient:
         assert index >= at_least, f"{self._agent.name}: index {index} of {key} is below {at_least}"
         self._load.indexes[key] = max(self._load.indexes[key], index)
 
-    async def _send(self, line: str, body: str = "") -> WireResponse:
+    async def send_once(self, method: str, path: str, body: str) -> tuple[int, bytes]:
+        """Send a request for a `Recorder`, on a new connection."""
+        with closing(self), suppress(OSError, asyncio.IncompleteReadError):
+            async with asyncio.timeout(_REQUEST_S_MAX):
+                self._wire = await self._connect()
+                response = await self._request(f"{method} {path}", body)
+                return response.status, response.body
+        return 0, b""
+
+    async def _request(self, line: str, body: str) -> WireResponse:
         assert self._wire is not None
         head = f"{line} HTTP/1.1\r\nHost: {self._agent.address}\r\nContent-Length: {len(body)}"
-        response = await self._wire.request(f"{head}\r\n\r\n{body}".encode())
+        return await self._wire.request(f"{head}\r\n\r\n{body}".encode())
+
+    async def _send(self, line: str, body: str = "") -> WireResponse:
+        response = await self._request(line, body)
         if response.status >= 500:
             raise OSError(f"{response.status} {response.body.decode()}")
         assert response.status in (200, 404), response

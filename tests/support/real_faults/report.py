@@ -15,7 +15,7 @@ body { font: 15px system-ui; max-width: 1280px; margin: 2em auto; color: #222 }
 pre { white-space: pre-wrap } text { font-size: 11px } line { stroke: #ddd }
 </style><h1>Real faults</h1>"""
 _LEGEND = """<p>Yellow: a fault. Green: the server reports that it leads. A dot shows the start and
-the latency of an operation: blue if it succeeded, red if it failed or its outcome is unknown.</p>"""
+the latency of an operation: blue if it succeeded, red if it ended with an error.</p>"""
 
 
 class FaultTimeline:
