@@ -110,7 +110,7 @@ _STAGED_FILES = "STAGED-"
 
 _FULL = ("No space left on device", "Disk quota exceeded", "File too large")
 _LOCKED = ("lock hold by current process", "While lock file")
-_DENIED = ("Permission denied", "Read-only file system", "Operation not permitted")
+_DENIED = ("Permission denied", "Operation not permitted")
 _DAMAGED = ("Corruption", "checksum mismatch", "No such file or directory")
 
 
@@ -131,6 +131,8 @@ def translate(error: Exception, directory: Path) -> StorageError:
         return Locked(
             f"{where}: in use by another process: stop that one, or choose another directory"
         )
+    if "Read-only file system" in text:
+        return StorageError(f"{where}: read-only: check the disk and mount it for writing ({text})")
     if any(part in text for part in _DENIED):
         return StorageError(
             f"{where}: cannot be read and written by this user: change its owner or permissions, "

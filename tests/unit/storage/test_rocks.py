@@ -17,7 +17,7 @@ import pytest
 from registry.errors import Corrupt, DiskFull, Locked, StorageError
 from registry.storage import Batch
 from registry.storage.format import FORMAT_KEY
-from registry.storage.rocks import RocksStore
+from registry.storage.rocks import RocksStore, translate
 from registry.testing.storage import StoreContract, own, put
 
 
@@ -629,3 +629,8 @@ def test_reads_of_a_large_table_read_little(tmp_path: Path) -> None:
         for number in numbers[:: len(numbers) // 100]:
             assert store.get(b"%08d" % number) == b""
         assert bytes_read() - before < 100 * 20_000
+
+
+def test_a_read_only_disk_is_not_blamed_on_permissions(tmp_path: Path) -> None:
+    error = Exception("IO error: While appending to file: 000004.log: Read-only file system")
+    assert "mount it for writing" in str(translate(error, tmp_path))
