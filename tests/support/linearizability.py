@@ -22,7 +22,7 @@ from __future__ import annotations
 import heapq
 import itertools
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 #: End of an operation with an unknown outcome: it may take effect at any later time.
@@ -151,13 +151,23 @@ def _apply(state: _State, steps: tuple[Step, ...]) -> _State | None:
     return frozenset(keys.items()), sessions
 
 
-def explain_calls(history: Sequence[Call], tries_max: int = 300_000) -> str | None:
+def _blank_unread(history: Sequence[Call]) -> list[Call]:
+    """Make all values equal that no call expects, so that fewer states differ."""
+    read = {step.content[0] for call in history for step in call.steps if step.content}
+
+    def blank(step: Step) -> Step:
+        return step if step.value in read else replace(step, value="(unread)")
+
+    return [replace(call, steps=tuple(map(blank, call.steps))) for call in history]
+
+
+def explain_calls(history: Sequence[Call], tries_max: int = 2_000_000) -> str | None:
     """Return None if the calls have a linear order; otherwise the reason, or "undecided: …".
 
     This is the search of Wing and Gong with a cache of visited states. Orders with fewer unknown
     calls come first, because such a call can still be used later.
     """
-    calls = sorted(history, key=lambda call: call.end)
+    calls = sorted(_blank_unread(history), key=lambda call: call.end)
     known = sum(call.end != NEVER for call in calls)
     # Each item: the number of unknown calls used, a negated bit for each ordered call, a serial.
     queue: list[tuple[int, int, int, _State]] = [(0, 0, 0, (frozenset(), frozenset()))]
@@ -174,6 +184,7 @@ def explain_calls(history: Sequence[Call], tries_max: int = 300_000) -> str | No
             continue
         earlier.append(done)
         furthest = max(furthest, first)
+        moves = []
         for number, call in enumerate(calls[first:], first):
             if done >> number & 1 or call.start > calls[first].end:
                 continue
@@ -181,5 +192,10 @@ def explain_calls(history: Sequence[Call], tries_max: int = 300_000) -> str | No
                 return f"undecided: no order of {len(calls)} calls after {tries_max} tries"
             after, more = _apply(state, call.steps), done | 1 << number
             if (after is None) == call.is_refused:
-                heapq.heappush(queue, ((more >> known).bit_count(), -more, tries, after or state))
+                moves.append(((more >> known).bit_count(), -more, tries, after or state))
+                if call.is_refused or all(step.verb == "expect" for step in call.steps):
+                    del moves[:-1]  # it changes nothing, so no later place is better
+                    break
+        for move in moves:
+            heapq.heappush(queue, move)
     return f"no order explains {calls[furthest]}"
