@@ -2,7 +2,9 @@
 
 from registry.raft.logged.calls import EngineCalls
 from registry.raft.logged.holder import ClaimHolder
+from registry.raft.membership import next_configuration
 from registry.raft.shell.group_commit import GroupCommit
+from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.server.expiry import SessionTimers
 from registry.server.reading.reads import Reads, is_fresh_enough
 from registry.state import sessions
@@ -49,6 +51,20 @@ MUTATIONS = RULES | {
     "position": Rule(
         "the engine takes an append twice",
         [(LogInMemory.append, _APPEND_RULE, "epoch != self.epoch")],
+    ),
+    "seal-snapshot": Rule(
+        "a pre-candidate sends no snapshot to a voter that missed the seal",
+        [
+            (
+                LeaderSnapshots.send_to,
+                "in peers:",
+                "in peers if self._core.role is RaftRole.LEADER else ():",
+            )
+        ],
+    ),
+    "single-removal": Rule(
+        "one change removes two voters",
+        [(next_configuration, "others if changed", "(others[1:] or others) if changed")],
     ),
     "lease-end": Rule(
         "a leader answers reads after its claim has expired",

@@ -17,6 +17,7 @@ from itertools import takewhile
 
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS
+from simulation.faults.drills import DRILLS
 from simulation.mutations import MUTATIONS
 from simulation.scenario import Options, Outcome, simulate
 
@@ -33,7 +34,7 @@ def seed_range(text: str) -> range:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser("python -m simulation", description=__doc__)
-    add, faults = parser.add_argument, [fault.__name__ for fault in FAULTS]
+    add, faults = parser.add_argument, [fault.__name__ for fault in (*FAULTS, *DRILLS)]
     add("--seeds", type=seed_range, default="0-99", help="such as 7, 0-99 (default) or 100-")
     add("--minutes", type=float, default="inf", help="start no further seed after this time")
     add("--jobs", type=int, default=os.cpu_count(), help="processes; default: one per core")

@@ -19,6 +19,7 @@ from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS, Fault
+from simulation.faults.drills import DRILLS
 from simulation.mutations import MUTATIONS
 from simulation.workloads import WORKLOADS
 from simulation.world.process import running
@@ -103,6 +104,9 @@ class Scenario:
             await check.verify()
         for workload in self._workloads:
             await workload.verify()
+        drills = [each for each in DRILLS if each.__name__ in self._options.faults]
+        if drills or (not self._options.faults and self._chance.random() < 0.2):
+            await self._chance.choice(drills or DRILLS)(cluster)
         self._scheduler.has_ended = True
 
     async def _load(self, group: asyncio.TaskGroup) -> None:

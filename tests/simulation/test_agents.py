@@ -42,3 +42,9 @@ def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
     options = f"--seconds 10 --servers 3 --engine etcd --faults expired_claim --without {rule}"
     output = simulate(f"--seeds 0-60 {options}", status=1)
     assert re.search(rf"seed (\d+) FAILED {found_as}: .*\n.* --seeds \1 {options} --logs", output)
+
+
+def test_a_deadlock_after_a_missed_seal_is_noticed() -> None:
+    options = "--seeds 0-20 --seconds 1 --servers 3 --faults transfer missed_seal"
+    simulate(options, "--until", "seal missed")
+    assert "FAILED recovery" in simulate(options, "--without", "seal-snapshot", status=1)

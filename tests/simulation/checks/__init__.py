@@ -5,5 +5,6 @@ from simulation.checks.leaders import Leaders
 from simulation.checks.logs import Logs
 from simulation.checks.recovery import Recovery
 from simulation.checks.replicas import Replicas
+from simulation.checks.voters import Voters
 
-CHECKS: list[type[Check]] = [Leaders, Replicas, Logs, Recovery]
+CHECKS: list[type[Check]] = [Leaders, Replicas, Voters, Logs, Recovery]

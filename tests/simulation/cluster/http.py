@@ -71,9 +71,10 @@ class HttpClient:
         self._idle: defaultdict[str, list[_Connection]] = defaultdict(list)
 
     async def __call__(
-        self, agent: Host, method: str, path: str, body: str = "", limit_s: float = 10
+        self, agent: Host, method: str, path: str, body: str | bytes = "", limit_s: float = 10
     ) -> Reply:
-        ip, content, began_s = agent.ip, body.encode(), agent.scheduler.now_s
+        ip, began_s = agent.ip, agent.scheduler.now_s
+        content = body.encode() if isinstance(body, str) else body
         head = f"{method} {path} HTTP/1.1\r\nHost: {ip}\r\nContent-Length: {len(content)}\r\n\r\n"
         try:
             async with asyncio.timeout(limit_s):
@@ -82,7 +83,8 @@ class HttpClient:
             self._idle[ip].append(connection)
         except OSError:
             reply = Reply()
-        detail = f"{agent.name} {method} {path} {body} from {began_s:.4f}: {reply.body[:120]!r}"
+        shown = body if isinstance(body, str) else f"{len(body)} bytes"
+        detail = f"{agent.name} {method} {path} {shown} from {began_s:.4f}: {reply.body[:120]!r}"
         agent.scheduler.note(f"http {reply.status}", detail)
         return reply
 

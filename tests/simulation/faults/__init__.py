@@ -3,7 +3,16 @@
 from collections.abc import Callable, Coroutine
 
 from simulation.cluster.cluster import Cluster
-from simulation.faults import engines, hosts, links, operators, processes
+from simulation.faults import (
+    addresses,
+    engines,
+    hosts,
+    links,
+    members,
+    operators,
+    processes,
+    strangers,
+)
 
 Fault = Callable[[Cluster], Coroutine[None, None, None]]
 
@@ -18,6 +27,13 @@ FAULTS: dict[Fault, int] = {
     links.partition: 3,
     links.bad_links: 2,
     links.reset_connections: 1,
+    addresses.new_addresses: 1,
+    addresses.swapped_addresses: 1,
+    members.rolling_restart: 1,
+    members.leave: 1,
+    members.removal: 1,
+    strangers.impostor: 1,
+    strangers.garbage: 1,
     engines.engine_outage: 2,
     engines.bad_appends: 3,
     engines.bad_watches: 1,

@@ -54,8 +54,11 @@ async def crash_all(cluster: Cluster) -> None:
 
 
 async def restart(cluster: Cluster) -> None:
+    await stop_and_start(cluster, cluster.victim())
+
+
+async def stop_and_start(cluster: Cluster, agent: Agent, *, leave: bool = False) -> None:
     """Stop an agent as SIGTERM does."""
-    agent = cluster.victim()
     process, task = agent.process, agent.task
     if not agent.is_running:
         return
@@ -63,10 +66,10 @@ async def restart(cluster: Cluster) -> None:
     async def error() -> str:
         return f"{agent.name} does not stop" if process.is_alive else ""
 
-    process.call_soon(lambda: agent.node.stop("terminated"))
+    process.call_soon(lambda: agent.node.stop("terminated", leave=leave))
     await cluster.within(90, "shutdown", error)
     if task.done() and agent.process is process:  # otherwise another fault starts it
-        cluster.note("stopped", agent.name)
+        cluster.note("left" if leave else "stopped", agent.name)
         agent.start()
 
 

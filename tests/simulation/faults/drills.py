@@ -1,0 +1,69 @@
+"""Faults that need the cluster for themselves. One may follow after a run has been judged."""
+
+from __future__ import annotations
+
+import asyncio
+
+from simulation.checks.recovery import Recovery
+from simulation.cluster.cluster import Cluster
+from simulation.cluster.engine import ENGINES, Mishap
+from simulation.faults import links, operators, processes
+
+
+async def _put(cluster: Cluster, path: str, body: str | bytes = "") -> None:
+    async def error() -> str:
+        reply = await cluster.http(cluster.leader() or cluster.any_agent(), "PUT", path, body)
+        return "" if reply.status == 200 else f"{path}: {reply}"
+
+    await cluster.within(40, "recovery", error)
+
+
+async def missed_seal(cluster: Cluster) -> None:
+    """Only a majority returns, and one of its servers has missed the migration to Raft."""
+    if len(cluster.servers) != 3:
+        return
+    await _put(cluster, f"/v1/operator/migrate?to={cluster.chance.choice(list(ENGINES))}")
+    await Recovery(cluster).verify()
+    late, *others = sorted(cluster.servers, key=lambda each: each.driver.is_leader)
+    async with asyncio.TaskGroup() as group:
+        migrating = group.create_task(_put(cluster, "/v1/operator/migrate?to=raft"))
+        for _ in range(2000):  # the leader appends the seal only if all servers respond
+            if migrating.done() or not others[-1].driver.configuration.segment.engine:
+                break
+            await asyncio.sleep(0.0001)
+        late.crash(loses_power=True)
+    await _put(cluster, "/v1/kv/drill")
+    if any(len(each.driver.configuration.servers) != 3 for each in others):
+        return  # autopilot has removed the late server, so it counts for no majority
+    max(others, key=lambda each: each.driver.is_leader).crash(loses_power=True)
+    if late.driver.configuration.segment.engine:
+        cluster.note("seal missed", late.name)
+    with cluster.engines.disturbed([late], Mishap.REFUSED, ""):  # the engine has the seal, too
+        late.start()
+        await _put(cluster, "/v1/kv/drill")
+
+
+async def restore(cluster: Cluster) -> None:
+    """Restore a snapshot during another fault. The saved value returns, and indexes rise."""
+    chance, path = cluster.chance, "/v1/kv/drill"
+    saved = chance.randbytes(chance.choice((1, 512 << 10)))
+    await _put(cluster, path, saved)
+    archive = await cluster.read("/v1/snapshot")
+    await _put(cluster, path, "later")
+    before = await cluster.read(f"{path}?raw&consistent")
+    faults = (processes.crash, processes.crash_all, links.partition, operators.transfer)
+    async with asyncio.TaskGroup() as group:
+        group.create_task(chance.choice(faults)(cluster))
+        reply = await cluster.http(cluster.any_agent(), "PUT", "/v1/snapshot", archive.body)
+    await Recovery(cluster).verify()
+    if reply.status != 200:
+        cluster.note("restore repeated")
+        await _put(cluster, "/v1/snapshot", archive.body)
+    after = await cluster.read(f"{path}?raw&consistent")
+    old, new = (int(each.headers[b"x-consul-index"]) for each in (before, after))
+    if after.body != saved or new <= old:
+        cluster.fail("restore", f"value {after.body[:20]!r}, index from {old} to {new}")
+    cluster.note("restore checked")
+
+
+DRILLS = (missed_seal, restore)

@@ -1,0 +1,41 @@
+"""An operator stops or removes servers. Each of them must become a voter again."""
+
+from __future__ import annotations
+
+from simulation.cluster.agent import Agent
+from simulation.cluster.cluster import Cluster
+from simulation.faults.processes import stop_and_start
+
+
+def name_the_others(cluster: Cluster, agent: Agent) -> None:
+    """Gossip never dials a member that has left or moved, so that member must join by itself."""
+    agent.keys["retry_join"] = sorted(each.ip for each in cluster.agents if each is not agent)
+
+
+async def rolling_restart(cluster: Cluster) -> None:
+    for server in list(cluster.servers):
+        await stop_and_start(cluster, server)
+        await cluster.linger()
+
+
+async def leave(cluster: Cluster) -> None:
+    name_the_others(cluster, agent := cluster.victim())
+    await stop_and_start(cluster, agent, leave=True)
+
+
+async def removal(cluster: Cluster) -> None:
+    """Remove a dead server with force-leave or remove-peer. It returns with its old disk."""
+    server = cluster.chance.choice(cluster.servers)
+    if not server.is_running:
+        return
+    requests = (
+        ("PUT", f"/v1/agent/force-leave/{server.name}"),
+        ("DELETE", f"/v1/operator/raft/peer?id={server.driver.server_id}"),
+    )
+    server.crash(loses_power=False)
+    await cluster.linger()
+    reply = await cluster.http(cluster.victim(), *cluster.chance.choice(requests))
+    cluster.note("removal accepted" if reply.status == 200 else "removal failed", server.name)
+    await cluster.linger()
+    name_the_others(cluster, server)
+    server.start()

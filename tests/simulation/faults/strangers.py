@@ -1,0 +1,62 @@
+"""A host outside the cluster sends false and malformed messages."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import closing, suppress
+
+from registry.errors import RegistryError
+from registry.rpc.stream import Hello, Side, Stream, StreamPhase
+from registry.server.rpc.raft_transport import encode_message
+from simulation.cluster.cluster import Cluster
+from simulation.world.sockets import Socket
+from support.strangers.dns import MALFORMED
+from support.strangers.http import SMUGGLED
+from support.strangers.server_port import GARBAGE, TERMS, raft_messages
+
+_SERVER, _GOSSIP, _HTTP, _DNS = 8300, 8301, 8500, 8600
+
+
+async def impostor(cluster: Cluster) -> None:
+    """Greet each server in the name of another one, and send forged Raft messages."""
+    choice, servers = cluster.chance.choice, [each for each in cluster.servers if each.is_running]
+    for server in servers:
+        other = choice(servers)
+        sender, address = (
+            other.driver.server_id,
+            f"{choice((other, cluster.tester.host)).ip}:{_SERVER}",
+        )
+        stream = Stream(Side.DIALLER, Hello("dc1", other.name, sender, address))
+        envelope = {"sender": sender, "receiver": server.driver.server_id, "term": choice(TERMS)}
+        with suppress(OSError, RegistryError):
+            async with asyncio.timeout(3):
+                reader, writer = await asyncio.open_connection(server.ip, _SERVER)
+                with closing(writer):
+                    writer.write(stream.data_to_send())
+                    cluster.note("false greeting sent", f"to {server.name} as {other.name}")
+                    while stream.phase is StreamPhase.OPENING and (data := await reader.read(4096)):
+                        stream.receive(data)
+                    if stream.phase is not StreamPhase.OPENING:
+                        for message in cluster.chance.sample(list(raft_messages(envelope)), 5):
+                            stream.notice("raft", encode_message(message))
+                        writer.write(stream.data_to_send())
+                        cluster.note("forged messages sent", server.name)
+                        await reader.read()
+
+
+async def garbage(cluster: Cluster) -> None:
+    agent, chance = cluster.victim(), cluster.chance
+    samples = (*GARBAGE, *MALFORMED, *SMUGGLED)
+    for port in (_GOSSIP, _DNS):
+        with Socket(cluster.tester, socket.SOCK_DGRAM) as sock:
+            sock.bind(("", 0))
+            sock.sendto(chance.choice(samples), (agent.ip, port))
+    for port in (_SERVER, _GOSSIP, _HTTP, _DNS):
+        with suppress(OSError):
+            async with asyncio.timeout(1):
+                reader, writer = await asyncio.open_connection(agent.ip, port)
+                with closing(writer):
+                    writer.write(chance.choice(samples))
+                    cluster.note("garbage sent", f"{agent.name} port {port}")
+                    await reader.read()
