@@ -103,8 +103,18 @@ class LeaderDuties:
         if change.leader_id:
             logger.info("New leader elected: payload=%s term=%d", change.leader_id, change.term)
 
-    def observe(self, command: Command, result: Any) -> None:
-        """Update the session timers after one of `SESSION_COMMANDS` was applied."""
+    def observe(self, command: Command, applied: asyncio.Future[Any]) -> asyncio.Future[Any]:
+        """Update the session timers once one of `SESSION_COMMANDS` is applied.
+
+        Returns the future for the caller. The timers are updated even if that one is cancelled.
+        """
+        applied.add_done_callback(lambda _: self._update_timers(command, applied))
+        return asyncio.shield(applied)
+
+    def _update_timers(self, command: Command, applied: asyncio.Future[Any]) -> None:
+        if applied.cancelled() or applied.exception():
+            return  # the next leader starts all timers
+        result = applied.result()
         if isinstance(command, SessionCreate | SessionRenew):
             if isinstance(result, Session) and result.ttl_ns:
                 self.timers.renew(result.id, result.ttl_ns / SECOND)

@@ -345,10 +345,11 @@ class Server:
         # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
         if checked is not None and acl_index(self.machine.reader):
             entry = Rechecked.around(stamped, checked)
-        result = await self.driver.submit(encode_command(entry))
+        applied = self.driver.submit(encode_command(entry))
         if kind in SESSION_COMMANDS:
-            self.duties.observe(stamped, result)
-        elif type(command) is GiveOrder:
+            applied = self.duties.observe(stamped, applied)
+        result = await applied
+        if type(command) is GiveOrder:
             self.on_order(command.node)
         return result
 

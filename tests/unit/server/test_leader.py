@@ -144,6 +144,16 @@ async def test_the_next_leader_continues_to_release_locks() -> None:
         assert locked() == 0
 
 
+async def test_a_session_gets_its_timer_although_its_request_is_cancelled() -> None:
+    async with one_server() as server, asyncio.TaskGroup() as group:
+        await until(lambda: status(server, "a") == "passing")
+        command = SessionCreate(id="abandoned", node="a", ttl_ns=60 * 10**9)
+        request = group.create_task(server.propose(command))
+        await asyncio.sleep(0)  # the command is queued now
+        assert request.cancel()
+        await until(lambda: len(server.duties.timers) == 1)
+
+
 async def test_restored_sessions_get_new_timers() -> None:
     """A restored state may contain sessions that this leader never saw, and lack others."""
     async with one_server() as server:
