@@ -28,7 +28,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 .DEFAULT_GOAL := help
 .PHONY: help run test test-lowest constraints check lint types layers format clean \
 	ui ui-types ui-fresh \
-	campaign simulate crash-campaign catch-up-campaign conformance-campaign failover-campaign \
+	campaign simulate mutations crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
 	engine-campaign engine-conformance-campaign soak-campaign fault-campaign upgrade-campaign \
@@ -129,6 +129,9 @@ campaign: $(VENV)/.test  ## a long run of the consensus simulation (CAMPAIGN_RUN
 simulate: $(VENV)/.test  ## whole agents under faults, on a virtual clock (SEEDS=0- MINUTES=10 SIMULATE_ARGS=--help)
 	PYTHONPATH=tests $(BIN)/python -m simulation --seeds $(or $(SEEDS),0-) --minutes $(or $(MINUTES),10) \
 		--counts $(SIMULATE_ARGS)
+
+mutations: $(VENV)/.test  ## remove each rule, and show what notices it (RULES="sync R-31" selects)
+	PYTHONPATH=tests $(BIN)/python -m mutations $(RULES)
 
 crash-campaign: $(VENV)/.test  ## kill -9 at 200 random moments under a write load
 	REGISTRY_CRASH_ROUNDS=200 $(BIN)/python -m pytest tests/cluster/test_crash.py -s

@@ -15,10 +15,10 @@ from dataclasses import asdict
 from importlib import import_module
 from itertools import takewhile
 
+from mutations.table import RULES
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS
 from simulation.faults.drills import DRILLS
-from simulation.mutations import MUTATIONS
 from simulation.scenario import Options, Outcome, simulate
 
 _PROGRESS_S = 10
@@ -46,7 +46,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--servers", type=int, choices=range(1, 8))
     add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
-    add("--without", nargs="+", choices=MUTATIONS, metavar="RULE", help="remove: %(choices)s")
+    add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")
     return parser
 

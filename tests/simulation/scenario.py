@@ -20,7 +20,6 @@ from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS, Fault
 from simulation.faults.drills import DRILLS
-from simulation.mutations import MUTATIONS
 from simulation.workloads import WORKLOADS
 from simulation.world.process import running
 from simulation.world.scheduler import Scheduler
@@ -163,7 +162,7 @@ def simulate(seed: int, options: Options) -> Outcome:
     # At DEBUG, requests would leave their fast paths, and the replay would be another run.
     logging.getLogger("registry.http").setLevel(max(logging.root.level, logging.INFO))
     with (
-        without(*options.without, table=MUTATIONS),
+        without(*options.without),
         # Killed processes leave coroutines that never started, or that resist their end.
         patch.object(sys, "unraisablehook", lambda problem: None),
         warnings.catch_warnings(action="ignore", category=RuntimeWarning),

@@ -11,12 +11,13 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
+from mutations.table import CORE_RULES
 from registry.raft.invariants import InvariantViolated
 from registry.raft.shell.leader_snapshots import Leadership
 from support.checkers import Violation
 from support.clock import MS
 from support.network import NetworkFaults
-from support.safety_rules import RULES, without
+from support.safety_rules import without
 from support.simulation import Options, Simulation, T
 
 #: Seeds to try before the check gives up; most rules need only the first few.
@@ -251,7 +252,7 @@ def outcome(seed: int, options: Options, *missing_rules: str) -> str | None:
 
 
 def test_every_rule_has_a_check() -> None:
-    assert HUNTS.keys() | HIDDEN.keys() == RULES.keys()
+    assert HUNTS.keys() | HIDDEN.keys() == CORE_RULES.keys()
     assert not HUNTS.keys() & HIDDEN.keys()
 
 
@@ -264,7 +265,9 @@ def test_a_missing_rule_is_noticed(rule: str) -> None:
             assert found in hunt.found_as
             assert outcome(seed, hunt.options) is None, "it must succeed with the rule"
             return
-    pytest.fail(f"nothing was noticed in {len(SEEDS)} runs without {rule}: {RULES[rule].damage}")
+    pytest.fail(
+        f"nothing was noticed in {len(SEEDS)} runs without {rule}: {CORE_RULES[rule].damage}"
+    )
 
 
 class EndlessLeadership(Leadership):

@@ -17,7 +17,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from support.safety_rules import RULES, without
+from mutations.table import CORE_RULES
+from support.safety_rules import without
 from support.simulation import Options, Simulation, Summary
 
 _BAR_WIDTH = 30
@@ -133,7 +134,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=multiprocessing.cpu_count())
     parser.add_argument("--failures-max", type=int, default=5, help="stop after N failures")
     parser.add_argument(
-        "--without", action="append", default=[], choices=RULES, help="leave out a safety rule"
+        "--without", action="append", default=[], choices=CORE_RULES, help="leave out a safety rule"
     )
     parser.add_argument("--trace", action="store_true", help="print one run step by step")
     return parser.parse_args(arguments)

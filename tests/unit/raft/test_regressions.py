@@ -1298,3 +1298,14 @@ def test_39_without_the_rule_they_do() -> None:
             cores.handle()
             cores.deliver()
     assert cores.leaders == []
+
+
+def test_a_follower_that_hears_its_leader_grants_no_pre_vote() -> None:
+    cores = Cores("a", "b", "c")
+    term = cores.elect("a").term
+    cores.run(2)
+    follower = cores["b"]
+    follower.receive(
+        VoteRequest(sender="c", receiver="b", term=term + 1, last_index=9, last_term=term, pre=True)
+    )
+    assert not follower.has_ready() or "granted=True" not in repr(follower.ready())

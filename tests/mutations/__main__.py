@@ -1,0 +1,5 @@
+import sys
+
+from mutations.runner import main
+
+sys.exit(main())
