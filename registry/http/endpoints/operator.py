@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypedDict
 
-from registry.errors import NotFound
+from registry.errors import NotFound, PermissionDenied, Rejected
 from registry.http.api import ApiRequest, HttpError, ReadResponse, Routes
 from registry.http.operations import BOOLEAN, Answer, Parameter, Refusal
 from registry.http.params import DATACENTER, READ
@@ -134,7 +134,8 @@ async def log_status(request: ApiRequest) -> LogStatusObject:
     DATACENTER,
     _TO,
     Refusal(500, "cannot migrate to …: …"),
-    Refusal(500, "a migration to … is in progress"),
+    Refusal(400, "cannot migrate to …: …"),
+    Refusal(400, "a migration to … is in progress"),
 )
 async def migrate(request: ApiRequest) -> MigrationObject:
     """Move the replicated log to another engine. A repeated request changes nothing."""
@@ -143,7 +144,11 @@ async def migrate(request: ApiRequest) -> MigrationObject:
         report = await request.agent.backend.ask(MigrateCall(to=to))
     except NotFound as problem:
         reason = "a server's version has no log engines, so upgrade all servers first"
-        raise HttpError(500, f"cannot migrate to {to}: {reason}") from problem
+        raise HttpError(400, f"cannot migrate to {to}: {reason}") from problem
+    except PermissionDenied:
+        raise
+    except Rejected as problem:
+        raise HttpError(400, str(problem)) from problem
     return {
         "Engine": report.segment.engine or "raft",
         "Name": report.segment.name,

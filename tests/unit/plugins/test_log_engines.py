@@ -95,6 +95,7 @@ async def test_a_development_agent_migrates_after_a_reload(
 ) -> None:
     async with agent_in_process({"db": (db := Database())}) as agent:
         refused = await agent.http.put("/v1/operator/migrate?to=db")
+        assert refused.status_code == 400
         assert "lacks settings: plugins.settings.db" in refused.text
         await set_password(agent, "new")
         await put(agent, "operator/migrate?to=db")
