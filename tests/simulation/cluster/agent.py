@@ -16,6 +16,7 @@ from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
 from registry.config.settling import HostFacts
 from registry.dns import DnsServer
+from registry.errors import StorageError
 from registry.http.server import HttpServer
 from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
@@ -92,7 +93,15 @@ class Agent(Host):
         self.node.agent = self
         # The garbage collector cannot see the cycle through kept answers and their metrics.
         self.process.on_dispose = self.node._metrics.collectors.clear
-        await self.node.run()
+        try:
+            await self.node.run()
+        except* StorageError:
+            if not self.store.has_failed:
+                raise
+        if hasattr(self, "store") and self.store.has_failed:
+            self.scheduler.note("ended by its disk", self.name)
+            self.store.has_ended_process = True
+            self.disk.crash(self.chance)
         self.process.kill()
 
     def observe(self, driver: Any) -> None:

@@ -34,6 +34,8 @@ class Cluster:
         self.stirred = asyncio.Event()
         #: Until then a fault breaks the assumption of leases, so default reads may be stale.
         self.leases_void_until_s = 0.0
+        #: An operator removes no server while another one replaces its disk.
+        self.lacks_disk, self.removals = False, 0
         ips = [f"10.0.0.{number}" for number in range(1, servers + 1)]
         joining = {"retry_join": ips, "retry_interval": "1s"}
         keys = {"server": True, "bootstrap_expect": servers, "storage_engine": "simulated"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+from registry.errors import StorageError
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
@@ -21,6 +22,11 @@ class StoreDisk:
         for batch in self.unsynced:
             self.durable.write(batch)
         self.unsynced.clear()
+
+    def copy(self) -> StoreDisk:
+        other = StoreDisk()
+        other.durable.write(_puts(self.durable.scan(b"")))
+        return other
 
     def crash(self, chance: random.Random) -> int:
         """Keep a random start of the unsynced batches. Returns the number of lost ones."""
@@ -42,17 +48,27 @@ class SimulatedStore(MemoryStore):
     def __init__(self, disk: StoreDisk) -> None:
         super().__init__()
         self._disk = disk
+        #: The method that fails next, and its error. As in RocksDB, all later calls fail too.
+        self.failing: tuple[str, StorageError] | None = None
+        self.has_failed = self.has_ended_process = False
         #: The sum of the hashes of all rows of the state. It depends on Python's hash seed.
         self.state_hash = 0
         self._hashes: dict[bytes, int] = {}
         for batch in (_puts(disk.durable.scan(b"")), *disk.unsynced):
             self._show(batch)
 
+    def _fail_if_due(self, method: str) -> None:
+        if self.failing is not None and (self.has_failed or self.failing[0] == method):
+            self.has_failed = True
+            raise self.failing[1]
+
     def write(self, batch: Batch) -> None:
+        self._fail_if_due("write")
         self._show(batch)
         self._disk.unsynced.append(batch)
 
     def sync(self) -> None:
+        self._fail_if_due("sync")
         super().sync()
         self._disk.sync()
 

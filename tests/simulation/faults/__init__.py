@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from simulation.cluster.cluster import Cluster
 from simulation.faults import (
     addresses,
+    disks,
     engines,
     hosts,
     links,
@@ -43,4 +44,7 @@ FAULTS: dict[Fault, int] = {
     operators.migration: 3,
     operators.broken_migration: 4,
     operators.transfer: 2,
+    disks.failing_disk: 2,
+    disks.wiped_disk: 2,
+    disks.older_disk: 2,
 }

@@ -19,14 +19,18 @@ async def rolling_restart(cluster: Cluster) -> None:
 
 
 async def leave(cluster: Cluster) -> None:
+    if cluster.lacks_disk:
+        return
+    cluster.removals += 1
     name_the_others(cluster, agent := cluster.victim())
     await stop_and_start(cluster, agent, leave=True)
+    cluster.removals -= 1
 
 
 async def removal(cluster: Cluster) -> None:
     """Remove a dead server with force-leave or remove-peer. It returns with its old disk."""
     server = cluster.chance.choice(cluster.servers)
-    if not server.is_running:
+    if cluster.lacks_disk or not server.is_running:
         return
     requests = (
         ("PUT", f"/v1/agent/force-leave/{server.name}"),
