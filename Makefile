@@ -29,7 +29,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 .PHONY: help run test test-lowest constraints check lint types layers format clean \
 	ui ui-types ui-fresh \
 	campaign simulate mutations crash-campaign catch-up-campaign conformance-campaign failover-campaign \
-	membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
+	simulation-campaign membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
 	engine-campaign engine-conformance-campaign soak-campaign fault-campaign upgrade-campaign \
 	leak-campaign random-campaign ui-campaign screenshots bench
@@ -132,6 +132,10 @@ simulate: $(VENV)/.test  ## whole agents under faults, on a virtual clock (SEEDS
 
 mutations: $(VENV)/.test  ## remove each rule, and show what notices it (RULES="sync R-31" selects)
 	PYTHONPATH=tests $(BIN)/python -m mutations $(RULES)
+
+simulation-campaign: $(VENV)/.test  ## 10,000 seeds of a virtual minute, and 100 of 20 minutes; takes hours
+	PYTHONPATH=tests $(BIN)/python -m simulation --seeds 0-9999 --keep-going --counts
+	PYTHONPATH=tests $(BIN)/python -m simulation --seeds 10000-10099 --seconds 1200 --keep-going
 
 crash-campaign: $(VENV)/.test  ## kill -9 at 200 random moments under a write load
 	REGISTRY_CRASH_ROUNDS=200 $(BIN)/python -m pytest tests/cluster/test_crash.py -s

@@ -2,6 +2,8 @@
 
 from typing import Any, NamedTuple
 
+from registry.agent import identity
+from registry.agent.node import AgentNode
 from registry.raft.core import RaftCore
 from registry.raft.follower import handle_append, handle_snapshot
 from registry.raft.leader import Leader
@@ -11,9 +13,11 @@ from registry.raft.membership import next_configuration
 from registry.raft.replica import Replica
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
+from registry.raft.shell.startup import CoreStartup
 from registry.server.expiry import SessionTimers
 from registry.server.reading.reads import Reads, is_fresh_enough
 from registry.server.rpc.addresses import AddressBook
+from registry.server.rpc.raft_transport import RpcTransport
 from registry.state import sessions
 from registry.state.backup.restore import Restores
 from registry.state.machine import StateMachine
@@ -362,5 +366,28 @@ RULES = CORE_RULES | {
         "a restore does not raise the indexes",
         [(Restores.switch, "offset=floor - log_index, floor=floor", "offset=0, floor=0")],
         Seed(0, "--seconds 1 --faults restore"),
+    ),
+    "stranger": Rule(
+        "a server takes Raft messages from any caller that names a peer",
+        [(RpcTransport.receive_notice, "not caller.is_identified", "False")],
+        Seed(0, "--seconds 20 --servers 3 --engine raft --faults impostor"),
+    ),
+    "wiped-id": Rule(
+        "a server with a wiped store votes under its old id",
+        [(identity.server_id, "str(uuid.uuid4())", "node_id(data_dir)")],
+        Seed(0, "--seconds 30 --servers 3 --engine raft --faults wiped_disk"),
+    ),
+    "copied-disk": Rule(
+        "a server that returns from a backup votes at once",
+        [(CoreStartup._may_have_forgotten, "bool(others)", "False")],
+        Seed(0, "--seconds 30 --servers 3 --engine raft --faults older_disk"),
+    ),
+    "zombie": Rule(
+        "an agent goes on after its consensus has ended",
+        [
+            (AgentNode._fail, "self.failure is None", "False"),
+            (AgentNode._run_role, "raise", "return"),
+        ],
+        Seed(0, "--seconds 20 --servers 3 --faults failing_disk"),
     ),
 }

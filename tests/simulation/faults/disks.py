@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import copy
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -82,16 +81,39 @@ def _dispensable_server(cluster: Cluster) -> Agent | None:
     return cluster.chance.choice([cluster.leader(), *cluster.servers])
 
 
+def _crash(server: Agent) -> list[Agent]:
+    """Returns the server, unless another fault has stopped it and will start it."""
+    if not server.process.is_alive:
+        return []
+    server.crash(loses_power=True)
+    return [server]
+
+
 @asynccontextmanager
 async def _losing_disk(cluster: Cluster, server: Agent) -> AsyncIterator[None]:
     async def error() -> str:
         return "" if _is_whole(cluster) else f"the cluster has not taken {server.name} back"
 
     cluster.lacks_disk = True
+    # The worst case: only this server and another one have the last writes, and the third server
+    # returns before that other one.
+    others = [each for each in cluster.servers if each is not server]
+    stopped: list[Agent] = []
+    if len(others) == 2 and cluster.chance.random() < 0.5:
+        behind, ahead = sorted(others, key=lambda each: each.driver.is_leader)
+        stopped += _crash(behind)
+        await cluster.http(ahead, "PUT", "/v1/kv/before-the-loss")
+        stopped += _crash(ahead)
+
+    async def absence_error() -> str:
+        return "" if server.process.is_alive else f"another fault has stopped {server.name}"
+
+    await cluster.within(120, "recovery", absence_error)
     server.crash(loses_power=True)
     yield
-    await asyncio.sleep(cluster.chance.uniform(0, 2))
-    name_the_others(cluster, server)
-    server.start()
+    for each in (server, *stopped):
+        await cluster.linger()
+        name_the_others(cluster, each)
+        each.start()
     await cluster.within(600, "recovery", error)  # other faults continue meanwhile
     cluster.lacks_disk = False

@@ -28,7 +28,12 @@ async def impostor(cluster: Cluster) -> None:
             f"{choice((other, cluster.tester.host)).ip}:{_SERVER}",
         )
         stream = Stream(Side.DIALLER, Hello("dc1", other.name, sender, address))
-        envelope = {"sender": sender, "receiver": server.driver.server_id, "term": choice(TERMS)}
+        envelope = {
+            "sender": sender,
+            "receiver": server.driver.server_id,
+            "term": choice((choice(TERMS), server.driver.term, server.driver.term + 1)),
+            "cluster_id": server.driver.cluster_id,  # any caller can ask a server for it
+        }
         with suppress(OSError, RegistryError):
             async with asyncio.timeout(3):
                 reader, writer = await asyncio.open_connection(server.ip, _SERVER)

@@ -26,16 +26,20 @@ class Services(Workload):
         super().__init__(cluster)
         self._numbers = itertools.count()
         self._accepted: dict[str, Agent] = {}
+        self._files: dict[str, object] = {}  # of the agent, when it was asked
 
     async def step(self) -> None:
         agent, name = self.cluster.any_agent(), f"web{next(self._numbers)}"
         body = json.dumps({"Name": name, "Port": 80})
+        self._files[name] = agent.files.inodes
         reply = await self.cluster.http(agent, "PUT", "/v1/agent/service/register", body)
         if reply.status == 200:
             self._accepted[name] = agent
 
     async def verify(self) -> None:
-        for name in self._accepted:
+        for name, agent in self._accepted.items():
+            if agent.files.inodes is not self._files[name]:
+                continue  # only the agent stores a registration, and it has lost that disk
             await self.cluster.within(_SYNC_S, "discovery", partial(self._lookup_error, name))
             self.cluster.note("services resolved", name)
 
