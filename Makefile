@@ -32,7 +32,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 	simulation-campaign membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
 	engine-campaign engine-conformance-campaign soak-campaign fault-campaign upgrade-campaign \
-	leak-campaign random-campaign ui-campaign screenshots bench
+	damage-campaign leak-campaign random-campaign ui-campaign screenshots bench
 
 # Without compiled modules each command and each agent takes three times as long to start.
 unexport PYTHONDONTWRITEBYTECODE
@@ -190,6 +190,9 @@ soak-campaign: $(VENV)/.test  ## 30 minutes of steady load; memory, descriptors 
 
 disk-campaign: $(VENV)/.test  ## disks that fail at 100 random moments under a write load
 	REGISTRY_DISK_ROUNDS=100 $(BIN)/python -m pytest tests/cluster/test_disk_failure.py -s
+
+damage-campaign: $(VENV)/.test  ## every file of stopped agents is flipped, cut and deleted, at DAMAGE_ROUNDS=10 positions
+	REGISTRY_DAMAGE_ROUNDS=$(or $(DAMAGE_ROUNDS),10) $(BIN)/python -m pytest tests/damage -s --timeout=3600
 
 lost-disk-campaign: $(VENV)/.test  ## servers are wiped, cloned and restored, 50 times each, under load
 	REGISTRY_LOST_DISK_ROUNDS=50 $(BIN)/python -m pytest tests/cluster/test_lost_disks.py -s

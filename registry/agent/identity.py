@@ -7,13 +7,15 @@ of a server is only a copy for people and scripts.
 
 from __future__ import annotations
 
-import os
 import uuid
 from pathlib import Path
 
 from registry.errors import ConfigError, StorageError
+from registry.guarded_files import read_guarded, write_guarded
 
 FILE_NAME = "node-id"
+
+_REMEDY = "then start the agent: it gets a new id"
 
 
 def node_id(data_dir: Path | None, configured: str = "") -> str:
@@ -24,7 +26,7 @@ def node_id(data_dir: Path | None, configured: str = "") -> str:
     """
     chosen = _parse_id(configured, "node_id") if configured else ""
     if data_dir is not None and not chosen and (stored := _read(data_dir / FILE_NAME)):
-        return _parse_id(stored, str(data_dir / FILE_NAME))
+        return stored
     return _store(data_dir, chosen or str(uuid.uuid4()))
 
 
@@ -49,7 +51,7 @@ def server_id(stored: str, data_dir: Path | None, configured: str = "") -> str:
 
 def _store(data_dir: Path | None, chosen: str) -> str:
     """Write `chosen` to the file if it differs, and return it."""
-    if data_dir is not None and _read(data_dir / FILE_NAME) != chosen:
+    if data_dir is not None:
         _write(data_dir / FILE_NAME, chosen)
     return chosen
 
@@ -61,23 +63,20 @@ def _parse_id(text: str, where: str) -> str:
         raise ConfigError(f"not a UUID: {text!r}; give a valid node id", field=where) from None
 
 
-def _read(path: Path) -> str:
+def _read(path: Path) -> str | None:
+    def parse(raw: bytes) -> str:
+        text = raw.decode(errors="replace").strip()
+        return text and _parse_id(text, str(path))
+
     try:
-        return path.read_text(encoding="utf-8").strip()
-    except FileNotFoundError:
-        return ""
-    except (OSError, UnicodeDecodeError) as problem:
+        return read_guarded(path, parse, _REMEDY)
+    except OSError as problem:
         raise StorageError(f"cannot read the node id from {path}: {problem}") from problem
 
 
 def _write(path: Path, chosen: str) -> None:
-    """Write to a second file, sync and rename it, so that a crash leaves the old or the new id."""
-    aside = path.with_suffix(".new")
     try:
-        with aside.open("w", encoding="utf-8") as file:
-            file.write(chosen)
-            file.flush()
-            os.fsync(file.fileno())
-        aside.replace(path)
+        if not path.exists() or path.read_bytes().strip() != chosen.encode():
+            write_guarded(path, chosen.encode())
     except OSError as problem:
         raise StorageError(f"cannot write the node id to {path}: {problem}") from problem

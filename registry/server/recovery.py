@@ -190,7 +190,7 @@ def _recover(
     identity = log.identity
     assert identity is not None, "validated before"
     if (pending := log.pending_install) is not None:
-        machine.restore(FileSnapshots(snapshots).chunks(pending.id))
+        machine.restore(FileSnapshots(snapshots).verified_chunks(pending))
         log.finish_install(pending)
     # Apply all entries on disk. Which ones are committed can no longer be found out.
     index = log.last_index()

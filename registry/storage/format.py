@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from registry.errors import Corrupt, NewerFormat
+from registry.errors import Corrupt, DamagedStore, NewerFormat
 from registry.storage.keys import META
 from registry.storage.store import Batch, Store
 
@@ -46,10 +46,7 @@ def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
             store.write(batch)
             store.sync()
     elif not raw.isdigit():
-        raise Corrupt(
-            f"data directory {directory}: the format version is unreadable ({raw!r}): "
-            "restore the directory from a backup, or empty it and rejoin as a new server"
-        )
+        raise DamagedStore(directory, f"the format version is unreadable: {raw!r}", directory)
     elif int(raw) > FORMAT:
         raise NewerFormat(
             f"data directory {directory}: written in format {int(raw)}, this version reads formats "

@@ -15,7 +15,8 @@ makes the difference visible. So `sync` writes the sequence number that it made 
 failure its number may be some seconds old. An old number may accept a tear that should be refused,
 but never refuses a good log. Opening a directory works like this:
 
-    structure of the logs (wal.py)
+    manifest and tables, read-only                           damaged: Corrupt, nothing was changed
+    structure of the logs (wal.py), which must continue the tables
       │   damaged: do the batches before it reach SYNCED?    no: Corrupt, nothing was changed
       │                                                      yes: cut the log there
     absolute consistency
@@ -34,8 +35,10 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from itertools import count, islice
 from pathlib import Path
@@ -60,7 +63,7 @@ from rocksdict import (
     WriteBatch,
 )
 
-from registry.errors import Corrupt, DiskFull, Locked, StorageError
+from registry.errors import Corrupt, DamagedStore, DiskFull, Locked, StorageError
 from registry.private_files import make_private_directory
 from registry.storage.format import check_format
 from registry.storage.store import Batch, Staged
@@ -68,10 +71,13 @@ from registry.storage.wal import (
     SYNCS_PER_PADDING,
     SyncedFile,
     Tear,
+    current_manifest,
     cut,
-    find_tear,
+    follow_logs,
     gains_by_padding,
+    has_recyclable_record,
     log_files,
+    log_number,
     pad_log,
     sync_directory,
 )
@@ -106,6 +112,13 @@ _SHORT_SCAN_PAIRS = 32
 # writes at twenty.
 _STAGED_BYTES_MAX = 256 * MIB
 
+# The start reads all tables if they are no larger together. In a larger store, which would start
+# too slowly, the first read of a damaged block finds it.
+_VERIFIED_BYTES_MAX = 16 * MIB
+
+# Any directory without logs. With it, a read-only opening sees only the tables.
+_NO_LOGS = os.path.dirname(__file__)
+
 _STAGED_FILES = "STAGED-"
 
 _FULL = ("No space left on device", "Disk quota exceeded", "File too large")
@@ -114,8 +127,11 @@ _DENIED = ("Permission denied", "Operation not permitted")
 _DAMAGED = ("Corruption", "checksum mismatch", "No such file or directory")
 
 
-def translate(error: Exception, directory: Path) -> StorageError:
-    """Our error for one of rocksdict or the system; it names the directory and the remedy."""
+def translate(error: Exception, directory: Path, suspects: str = "") -> StorageError:
+    """Our error for one of rocksdict or the system; it names the place and the remedy.
+
+    `suspects` are the files to name for damage, if RocksDB names no table.
+    """
     # Any other exception (TypeError for a key that is not bytes) is a bug of the caller.
     if type(error) is not Exception and not isinstance(error, (OSError, DbClosedError)):
         raise error
@@ -143,10 +159,9 @@ def translate(error: Exception, directory: Path) -> StorageError:
     if "Too many open files" in text:
         return StorageError(f"{where}: too many open files: raise the limit (ulimit -n) ({text})")
     if any(part in text for part in _DAMAGED):
-        return Corrupt(
-            f"{where}: damaged: restore it from a backup, or empty it and rejoin as a new server "
-            f"({text})"
-        )
+        table = re.search(r"[0-9]+\.sst", text)
+        files = directory / table[0] if table else suspects or f"a file in {directory}"
+        return DamagedStore(files, text, directory)
     return StorageError(f"{where}: {text}")
 
 
@@ -224,60 +239,85 @@ class _Opening(msgspec.Struct, frozen=True):
 
     def run(self) -> Rdict:
         """Open the database. Raises rocksdict's errors, or ours."""
-        tear = find_tear(log_files(self.directory), self._oldest_live_log, self._last_in_tables)
-        if tear is not None:
-            self._cut(tear)
+        logs = [] if self._is_new() else self._checked_logs()
         try:
             database = self._opened(DBRecoveryMode.absolute_consistency(), read_only=self.read_only)
         except Exception as error:
-            if not isinstance(translate(error, self.directory), Corrupt):
+            translated = translate(error, self.directory, _either(logs))
+            if not isinstance(translated, Corrupt):
                 raise
-            reached = self._inspect(Rdict.latest_sequence_number)
+            reached = self._last_readable()
             if self.synced is None or reached < self.synced:
-                raise
+                raise translated from error
             self._log_cut(reached)
             return self._opened(DBRecoveryMode.point_in_time(), read_only=self.read_only)
-        # A missing log, or one cut exactly between two batches, passes all checks so far.
         reached = database.latest_sequence_number()
         if self.synced is not None and reached < self.synced:
             database.close()
-            raise self._corrupt(reached)
+            raise self._corrupt(reached, logs)
         return database
 
-    def _cut(self, tear: Tear) -> None:
+    def _is_new(self) -> bool:
+        names = os.listdir(self.directory)
+        return not self.synced and not any(name.endswith((".log", ".sst")) for name in names)
+
+    def _checked_logs(self) -> list[Path]:
+        """Refuse damage, cut a torn end, and return the logs that are still needed.
+
+        This comes first, because an opening for writing deletes the files that it does not know.
+        """
+        manifest = current_manifest(self.directory)
+        in_tables, oldest_log, tables = self._read_tables(manifest)
+        logs = [path for path in log_files(self.directory) if log_number(path) >= oldest_log]
+        # A manifest that has lost its end looks like a lost log, but leaves unknown tables.
+        suspects = [manifest] if set(self.directory.glob("*.sst")) - tables else []
+        end = follow_logs(logs, in_tables)
+        reached = end.reached if isinstance(end, Tear) else end
+        suspects += logs
+        if reached == in_tables:
+            suspects.append(self.directory / "*.log")  # no file lists the names of the logs
+        if isinstance(end, Tear):
+            self._cut(end, logs, suspects)
+        elif reached < (self.synced or 0):
+            raise self._corrupt(reached, suspects)
+        return logs
+
+    def _read_tables(self, manifest: Path) -> tuple[int, int, set[Path]]:
+        """Their last sequence number, the number of the first log after them, and their files."""
+        recovery = DBRecoveryMode.point_in_time()
+        try:
+            with closing(self._opened(recovery, read_only=True, logs=_NO_LOGS)) as database:
+                tables = database.live_files()
+                if sum(table["size"] for table in tables) <= _VERIFIED_BYTES_MAX:
+                    _read_every_block(database)
+                return (
+                    database.latest_sequence_number(),
+                    database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
+                    {self.directory / table["name"].lstrip("/") for table in tables},
+                )
+        except Exception as error:
+            suspects = _either([manifest, self.directory / "*.sst"])
+            raise translate(error, self.directory, suspects) from error
+
+    def _cut(self, tear: Tear, logs: list[Path], suspects: list[Path]) -> None:
         if self.read_only:
             raise StorageError(
                 f"data directory {self.directory}: the log ends within a record: try again, or "
                 "start the agent on it once"
             )
         reached = tear.reached
-        if reached is None:  # the logs are empty: use the position of the tables
-            reached = self._inspect(Rdict.latest_sequence_number)
+        # The structure trusts the number of operations in a batch, which may be the damaged part.
+        if not any(map(has_recyclable_record, logs)):
+            reached = min(reached, self._last_readable())
         if self.synced is None or reached < self.synced:
-            raise self._corrupt(reached)
+            raise self._corrupt(reached, suspects)
         self._log_cut(reached)
         cut(tear)
 
-    def _oldest_live_log(self) -> int:
-        return self._inspect(
-            lambda database: database.property_int_value("rocksdb.min-log-number-to-keep") or 0
-        )
-
-    def _last_in_tables(self) -> int:
-        """The last sequence number without any log: RocksDB gets an empty directory for them."""
-        from tempfile import TemporaryDirectory  # late: only needed after a crash
-
-        recovery = DBRecoveryMode.point_in_time()
-        with (
-            TemporaryDirectory(dir=None if self.read_only else self.directory) as empty,
-            closing(self._opened(recovery, read_only=True, logs=empty)) as database,
-        ):
-            return database.latest_sequence_number()
-
-    def _inspect(self, look: Callable[[Rdict], int]) -> int:
-        """Return `look(database)` for the directory opened read-only in *point in time* mode."""
+    def _last_readable(self) -> int:
+        """The last sequence number before the first wrong checksum."""
         with closing(self._opened(DBRecoveryMode.point_in_time(), read_only=True)) as database:
-            return look(database)
+            return database.latest_sequence_number()
 
     def _opened(self, recovery: DBRecoveryMode, *, read_only: bool, logs: str = "") -> Rdict:
         access = AccessType.read_only(False) if read_only else AccessType.read_write()
@@ -288,16 +328,31 @@ class _Opening(msgspec.Struct, frozen=True):
         # and a cache of 8 MiB.
         return Rdict(str(self.directory), options, {"default": options}, access_type=access)
 
-    def _corrupt(self, reached: int) -> Corrupt:
+    def _corrupt(self, reached: int, suspects: list[Path]) -> Corrupt:
         known = "an unknown position" if self.synced is None else str(self.synced)
-        return Corrupt(
-            f"data directory {self.directory}: damaged: the log ends at {reached} but was synced "
-            f"up to {known}: restore it from a backup, or empty it and rejoin as a new server"
-        )
+        reason = f"the log ends at {reached} but was synced up to {known}"
+        return DamagedStore(_either(suspects), reason, self.directory)
 
     def _log_cut(self, reached: int) -> None:
         text = "cutting off a torn end of the log that was never synced dir=%s sequence=%d"
         logger.warning(text, self.directory, reached)
+
+
+def _either(paths: Iterable[Path]) -> str:
+    return " or ".join(map(str, paths))
+
+
+def _read_every_block(database: Rdict) -> None:
+    """Raise rocksdict's error if a block has a wrong checksum."""
+    options = ReadOptions()
+    options.fill_cache(False)  # type: ignore[call-arg]  # its stub lacks the argument
+    # `keys` is fast, but ends silently at a damaged block. The cursor repeats its last step.
+    last = deque(database.keys(read_opt=options), maxlen=1)
+    cursor = database.iter(options)
+    cursor.seek(last[0] if last else b"")
+    while cursor.valid():
+        cursor.next()
+    cursor.status()
 
 
 def _seek(cursor: RdictIter, start: bytes, stop: bytes | None, reverse: bool) -> None:
@@ -662,4 +717,9 @@ class RocksStore:
     def _translated(self, error: Exception) -> StorageError:
         if self._database is None:
             return StorageError(f"data directory {self.directory}: the store is closed")
-        return error if isinstance(error, StorageError) else translate(error, self.directory)
+        if isinstance(error, StorageError):
+            return error
+        translated = translate(error, self.directory)
+        if isinstance(translated, Corrupt) and ".sst" in str(error):
+            self._failure = translated  # the next write ends the server, so that another one leads
+        return translated

@@ -10,7 +10,7 @@ microsecond per batch, and `registry.storage.rocks` keeps the logs small.
     file     blocks of 32 KiB, less than 7 bytes at the end of a block are left empty
     record   checksum (4)  length (2)  type (1)  payload (length)
     type     0 nothing written here    1 a complete batch    2 first, 3 middle, 4 last part of one
-             5-8 the same, recyclable  9… facts about the log itself
+             5-8 the same, recyclable  9… facts about the log itself (11 and 131: recyclable)
     batch    sequence number of its first operation (8)  number of operations (4)  operations
 
 All numbers are little-endian. Sequence numbers have no gaps, within a log and from log to log; a
@@ -21,19 +21,21 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import struct
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from registry.errors import DamagedStore
 from registry.storage.keys import decode_u64, encode_u64
 
 BLOCK_BYTES, HEADER_BYTES, BATCH_HEADER_BYTES = 32 * 1024, 7, 12
 NOTHING, FULL, FIRST, MIDDLE, LAST = range(5)
-RECYCLABLE = range(5, 9)
+RECYCLABLE = (5, 6, 7, 8, 11, 131)
 
 SYNCED_FILE = "SYNCED"
 
@@ -65,12 +67,12 @@ class LogContent(msgspec.Struct, frozen=True):
 class Tear(msgspec.Struct, frozen=True):
     """The position where the logs stop being valid: in `path` at `end`, with `later` logs after it.
 
-    `reached` is the last sequence number before it, None if no log has a batch before it.
+    `reached` is the last sequence number before it.
     """
 
     path: Path
     end: int
-    reached: int | None
+    reached: int
     later: tuple[Path, ...]
 
 
@@ -169,30 +171,52 @@ def pad_log(directory: Path) -> None:
             os.close(file)
 
 
-def find_tear(
-    logs: Sequence[Path], oldest_live: Callable[[], int], in_tables: Callable[[], int]
-) -> Tear | None:
-    """The first position after which the logs are invalid; None if they are complete.
+def follow_logs(logs: Sequence[Path], in_tables: int) -> Tear | int:
+    """The last sequence number of complete logs, or the position after which they are invalid.
 
-    `oldest_live` returns the number of the first log that is still needed. It is called only if a
-    log other than the last one looks damaged, because that may be an old leftover. `in_tables`
-    returns the last sequence number in the tables. It shows whether an empty log has lost batches.
+    `logs` are those that are still needed. They must continue from `in_tables`, the last sequence
+    number in the tables.
     """
-    contents = [read_log(path.read_bytes()) for path in logs]
-    reached: int | None = None
-    for position, (path, content) in enumerate(zip(logs, contents, strict=True)):
+    reached = in_tables
+    previous: Tear | None = None  # the end of the log before
+    for position, path in enumerate(logs):
+        content, later = read_log(path.read_bytes()), tuple(logs[position + 1 :])
+        if content.first is not None and content.first > reached + 1:
+            return previous or Tear(path, 0, reached, later)
         if content.next is not None:
-            reached = content.next - 1
-        following = next((each.first for each in contents[position + 1 :] if each.first), None)
-        if reached is None and following is not None and log_number(path) >= oldest_live():
-            reached = min(in_tables(), following - 1)
-        gap = following is not None and reached is not None and following != reached + 1
-        if content.whole and not gap:
-            continue
-        later = tuple(logs[position + 1 :])
-        if not later or log_number(path) >= oldest_live():
-            return Tear(path, content.end, reached, later)
-    return None
+            reached = max(reached, content.next - 1)
+        previous = Tear(path, content.end, reached, later)
+        if not content.whole:
+            return previous
+    return reached
+
+
+def has_recyclable_record(path: Path) -> bool:
+    """Whether RocksDB may read this log or manifest without end. Both have the same records."""
+    raw = path.read_bytes()
+    for block in range(0, len(raw), BLOCK_BYTES):
+        offset, end = block, min(block + BLOCK_BYTES, len(raw))
+        while offset + HEADER_BYTES <= end:
+            length, kind = _length_and_type(raw, offset + 4)
+            if kind in RECYCLABLE:
+                return True
+            offset += HEADER_BYTES + length
+    return False
+
+
+def current_manifest(directory: Path) -> Path:
+    """The file that lists the tables. Raises `Corrupt` if RocksDB must not open the directory."""
+    current = directory / "CURRENT"
+    # Without this file, RocksDB starts a new store and deletes all tables.
+    raw = current.read_bytes() if current.exists() else b""
+    if not re.fullmatch(rb"MANIFEST-[0-9]+\n", raw):
+        raise DamagedStore(current, "it names no manifest", directory)
+    manifest = directory / raw.decode().strip()
+    if not manifest.exists():
+        raise DamagedStore(f"{manifest} or {current}", "no such manifest", directory)
+    if has_recyclable_record(manifest):
+        raise DamagedStore(manifest, "a record has a wrong type", directory)
+    return manifest
 
 
 def read_log(raw: bytes) -> LogContent:

@@ -293,7 +293,7 @@ async def test_an_encrypted_pool_changes_its_key(tmp_path: Path) -> None:
         assert (refused.answers, refused.errors) == (2, 2)
 
         # If the keyring file cannot be written, the change fails, though the key is already used.
-        rings["beta"].with_name("beta.new").mkdir()
+        rings["beta"].with_name("beta.tmp").mkdir()
         failed = await alpha.pool.change_keys(KeyOperation.INSTALL, KEY)
         assert list(failed.messages) == ["beta"]
         assert "could not be written" in failed.messages["beta"]

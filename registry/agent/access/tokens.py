@@ -12,13 +12,15 @@ import msgspec
 
 from registry.config.values import Acl
 from registry.errors import StorageError
-from registry.private_files import replace_private_file, sync_directory
+from registry.guarded_files import read_guarded, write_guarded
 from registry.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 
 KINDS: Final = ("default", "agent", "agent_master", "replication")
 FILE_NAME: Final = "acl-tokens.json"
+
+_REMEDY = "then start the agent and set its tokens again with `registry acl set-agent-token`"
 
 
 class AgentTokens:
@@ -85,9 +87,7 @@ class AgentTokens:
 
 def _read(path: Path) -> dict[str, str]:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=dict[str, str])
-    except FileNotFoundError:
-        return {}
+        return read_guarded(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
     except (OSError, ValueError, msgspec.MsgspecError) as problem:
         remedy = "repair it, or delete it and set the agent's tokens again"
         raise StorageError(f"cannot read {path}: {problem}; {remedy}") from problem
@@ -95,7 +95,6 @@ def _read(path: Path) -> dict[str, str]:
 
 def _write(path: Path, tokens: dict[str, str]) -> None:
     try:
-        replace_private_file(path, msgspec.json.encode(tokens))
-        sync_directory(path.parent)
+        write_guarded(path, msgspec.json.encode(tokens))
     except OSError as problem:
         raise StorageError(f"cannot write {path}: {problem.strerror}") from problem

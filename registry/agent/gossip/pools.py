@@ -62,7 +62,11 @@ class Pools:
         """Bind the ports. Raises `ConfigError` with one line if a port is in use."""
         await self.lan.start()
         if self.wan is not None:
-            await self.wan.start()
+            try:
+                await self.wan.start()
+            except BaseException:
+                self.lan.close()
+                raise
 
     async def run(self) -> None:
         """Run both pools until they are left, or cancelled."""

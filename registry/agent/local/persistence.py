@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -71,6 +72,18 @@ class TtlState(msgspec.Struct, frozen=True, kw_only=True):
     status: str
     output: str
     expires: float
+    checksum: int | None = None  # older versions store none
+
+    def __post_init__(self) -> None:
+        if self.checksum is not None and self.checksum != self._computed_checksum():
+            raise ValueError("wrong checksum")
+
+    def with_checksum(self) -> TtlState:
+        return msgspec.structs.replace(self, checksum=self._computed_checksum())
+
+    def _computed_checksum(self) -> int:
+        text = f"{self.check_id} {self.status} {self.output} {self.expires:.3f}"
+        return zlib.crc32(text.encode("utf-8", "surrogatepass"))
 
 
 #: Records to change, by id: the new content, or None to remove the record.
@@ -130,7 +143,7 @@ class Persistence:
     async def load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
         """Return everything that can be decoded; the rest is logged and kept.
 
-        Raises `StorageError` if the file of registrations cannot be read at all.
+        Raises `StorageError` if the file of registrations is damaged, lost or unreadable.
         """
         return await self._in_thread(self._load) if self._is_stored else ([], [], [])
 
@@ -205,7 +218,7 @@ class Persistence:
         reports again, which is safe.
         """
         if self._is_stored:
-            self._pending_states[check_id] = state
+            self._pending_states[check_id] = state and state.with_checksum()
             self._pending.set()
 
     async def run(self) -> None:
@@ -289,7 +302,7 @@ def _read_file(path: Path, decoder: msgspec.json.Decoder[T]) -> T | None:
         return decoder.decode(path.read_bytes())
     except (OSError, ValueError) as problem:
         logger.error(
-            "cannot read a registration, it is skipped and the file left in place: "
+            "cannot read a file, it is skipped and left in place: "
             "file=%s error=%s", path, problem
         )  # fmt: skip
         return None

@@ -6,19 +6,27 @@ removes it. A crash can cut off the last line. That change was never acknowledge
 The file is rewritten with only the current records when it has doubled, so the cost of a change
 does not depend on the number of records.
 
-Zeros follow the last line. Only removals may use them up, so that they succeed on a full disk.
+Zeros follow the last line. Only removals may use them up, so that they succeed on a full disk. At
+least one zero remains, so a file without one was truncated.
+
+The last record of a line has its checksum: `["crc", "CHECKSUM", null]`, or `"crc+"` if the line was
+written together with the line before it. Older versions read that as a removal without effect, and
+write lines without it. The empty file `NAME.guard` says that the file must exist and be intact.
+Without the guard, damaged lines are skipped.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from registry.guarded_files import checksum, guard_of, guard_refusal
 from registry.private_files import make_private_directory, replace_private_file, sync_directory
 
 logger = logging.getLogger("registry.agent")
@@ -30,6 +38,13 @@ REWRITE_BYTES_MIN = 256 * 1024
 RESERVE_BYTES = 64 * 1024
 
 _REMOVAL_END = b",null]"
+_CHECKSUM = re.compile(rb',\["crc\+?","([^"]*)",null\]\]')
+_STARTS_WRITE = b',["crc","'
+#: The start of a damaged line that was accepted once.
+_SKIPPED = b"damaged: "
+_UNWRITTEN_SECTOR = bytes(512)
+
+_REMEDY = "then start the agent and register its services and checks again"
 
 #: Records by kind and id, each as `encode_record` returns it.
 EncodedRecords = Mapping[tuple[str, str], bytes]
@@ -58,22 +73,30 @@ class RecordFile:
         self._capacity_bytes = 0  # with the zeros
 
     def read(self) -> None:
-        """Read the file, if it exists. Damaged lines are logged and kept."""
+        """Read the file, if it was ever written. Raises `Corrupt` if it is damaged or lost."""
+        is_guarded = guard_of(self.path).exists()
         try:
-            *lines, rest = self.path.read_bytes().split(b"\n")
+            content = self.path.read_bytes()
         except FileNotFoundError:
-            return
-        self._size_bytes = sum(map(len, lines)) + len(lines)
-        if rest.strip(b"\0"):
-            logger.warning("the last line is incomplete, it is dropped: file=%s", self.path)
-            self.has_old_values = True
+            content = b""
+        *lines, rest = content.split(b"\n")
+        if is_guarded and (not rest.endswith(b"\0") or _has_damaged_line_feed(rest)):
+            raise guard_refusal(self.path, _REMEDY)
         for number, line in enumerate(lines, 1):
             try:
-                self.update({each[:2]: encode_record(*each) for each in _decode_line(line)})
+                self.update(_read_line(line))
             except ValueError as problem:
+                if is_guarded and not line.startswith(_SKIPPED):
+                    if _is_torn(content[self._size_bytes :]):
+                        break
+                    raise guard_refusal(self.path, _REMEDY) from problem
                 text = "cannot read a line, it is skipped and kept: file=%s line=%d error=%s"
                 logger.error(text, self.path, number, problem)
-                self._damaged.append(line + b"\n")
+                self._damaged.append(_SKIPPED + line.removeprefix(_SKIPPED) + b"\n")
+            self._size_bytes += len(line) + 1
+        if content[self._size_bytes :].strip(b"\0"):
+            logger.warning("the last line is incomplete, it is dropped: file=%s", self.path)
+            self.has_old_values = True
 
     def values(self, kind: str) -> dict[str, msgspec.Raw]:
         """Return the values of the records of one kind, by id."""
@@ -94,12 +117,16 @@ class RecordFile:
         """Store the changes. They are durable on return. After an error they have no effect."""
         if self._size_bytes >= self._rewrite_at_bytes:
             self.try_rewrite()
-        lines = b"".join([b"[%b]\n" % b",".join(change.values()) for change in changes])
+        lines = b"".join(
+            _line(b",".join(change.values()), continues=number > 0)
+            for number, change in enumerate(filter(None, changes))
+        )
         end = self._size_bytes + len(lines)
         try:
             if self._descriptor is None:
                 self._open()
-            if end + RESERVE_BYTES > self._capacity_bytes and not _only_remove(changes):
+            free_bytes = self._capacity_bytes - end
+            if free_bytes < 1 or (free_bytes < RESERVE_BYTES and not _only_remove(changes)):
                 missing = end + 2 * RESERVE_BYTES - self._capacity_bytes
                 self._write(bytes(missing), self._capacity_bytes)
             self._write(lines, self._size_bytes)
@@ -133,15 +160,15 @@ class RecordFile:
     def rewrite(self) -> None:
         """Replace the file atomically by one that has only the current records."""
         self.close()
-        content = b"".join(self._damaged)
-        if self._records:
-            content += b"[%b]\n" % b"]\n[".join(self._records.values())
+        content = b"".join([*self._damaged, *map(_line, self._records.values())])
         make_private_directory(self.path.parent)
         replace_private_file(self.path, content + bytes(2 * RESERVE_BYTES))
         self._size_bytes = len(content)
         self._rewrite_at_bytes = max(2 * len(content), REWRITE_BYTES_MIN)
         sync_directory(self.path.parent)
         self.has_old_values = False
+        if not guard_of(self.path).exists():
+            replace_private_file(guard_of(self.path), b"")
 
     def try_rewrite(self) -> None:
         """Like `rewrite`, but an error is only logged: the old file can still take changes."""
@@ -155,6 +182,29 @@ class RecordFile:
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             os.close(descriptor)
+
+
+def _line(records: bytes, *, continues: bool = False) -> bytes:
+    return b'[%b,["crc%b","%b",null]]\n' % (records, b"+" * continues, checksum(records))
+
+
+def _read_line(line: bytes) -> EncodedRecords:
+    """Raises `ValueError` if the line is damaged."""
+    found = _CHECKSUM.fullmatch(line, line.rfind(b",["))
+    if found and found[1] != checksum(line[1 : found.start()]):
+        raise ValueError("wrong checksum")
+    return {each[:2]: encode_record(*each) for each in _decode_line(line)}
+
+
+def _has_damaged_line_feed(rest: bytes) -> bool:
+    found = _CHECKSUM.search(rest)
+    return found is not None and rest[found.end()] != 0
+
+
+def _is_torn(tail: bytes) -> bool:
+    """Whether a power failure explains a bad first line: it lacks a sector of the last write."""
+    line, _, later = tail.partition(b"\n")
+    return (line.startswith(b"\0") or _UNWRITTEN_SECTOR in line) and _STARTS_WRITE not in later
 
 
 def _only_remove(changes: Sequence[EncodedRecords]) -> bool:

@@ -16,12 +16,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from registry.errors import ConfigError, Rejected
+from registry.guarded_files import read_guarded, write_guarded
 from registry.membership.serf.snapshot import SnapshotLog, SnapshotState, SnapshotWrite, replay
 from registry.membership.serf.values import PersistKeyring
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim.crypto import KEY_SIZES, Keyring
-from registry.private_files import make_private_directory, open_private
+from registry.private_files import make_private_directory
+
+_REMEDY = "set `encrypt` to the gossip key that the cluster uses now, then start the agent"
 
 
 class PoolFiles:
@@ -34,7 +37,7 @@ class PoolFiles:
         self.snapshot_writes: asyncio.Queue[SnapshotWrite | None] = asyncio.Queue()
 
     async def read(self) -> tuple[Keyring | None, SnapshotLog | None]:
-        """Raises `ConfigError` if a file is unusable."""
+        """Raises `ConfigError` or `Corrupt` if a file is unusable."""
         return await asyncio.wrap_future(self._disk.submit(self._read))
 
     def _read(self) -> tuple[Keyring | None, SnapshotLog | None]:
@@ -95,15 +98,16 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
 
 
 def load_keyring(path: Path) -> tuple[bytes, ...]:
-    """Return the keys in the file, or none if there is no file. Raises `ConfigError`."""
+    """Return the keys in the file, or none without a file. Raises `ConfigError`, `Corrupt`."""
     try:
-        text = path.read_text()
-    except FileNotFoundError:
-        return ()
-    except (OSError, UnicodeDecodeError) as problem:
+        return read_guarded(path, lambda raw: _parse_keyring(raw, path), _REMEDY) or ()
+    except OSError as problem:
         raise ConfigError(f"the keyring cannot be read: {problem}", file=str(path)) from problem
+
+
+def _parse_keyring(raw: bytes, path: Path) -> tuple[bytes, ...]:
     try:
-        keys = json.loads(text)
+        keys = json.loads(raw)
     except ValueError as problem:
         raise ConfigError(f"the keyring is not valid JSON: {problem}", file=str(path)) from problem
     if not isinstance(keys, list) or not keys or not all(isinstance(key, str) for key in keys):
@@ -125,14 +129,8 @@ def _decode_key(text: str, file: str) -> bytes:
 def write_keyring(path: Path, keys: Sequence[bytes]) -> None:
     """Replace the keys in the file. The file is never incomplete or readable by other users."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".new")
-    temporary.unlink(missing_ok=True)
-    with open(temporary, "x", opener=open_private) as file:
-        json.dump([b64encode(key).decode() for key in keys], file, indent=2)
-        file.write("\n")
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
+    text = json.dumps([b64encode(key).decode() for key in keys], indent=2)
+    write_guarded(path, f"{text}\n".encode())
 
 
 def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotState, int, list[str]]:

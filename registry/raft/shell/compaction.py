@@ -204,7 +204,7 @@ class Compaction:
         if prepared is not None and prepared[0] == meta:
             machine.install(prepared[1])
         else:
-            machine.restore(self._parts.snapshots.chunks(meta.id))
+            machine.restore(self._parts.snapshots.verified_chunks(meta))
         if machine.applied_index != meta.index:
             raise Corrupt(f"snapshot {meta.id} holds the state at index {machine.applied_index}")
         log.finish_install(meta)

@@ -8,6 +8,9 @@ temporary name, synced and then renamed, so a directory with its final name is a
                               incoming-…                being received from a leader
                               building-…                being written by this server
 
+A server never sends the snapshots of an earlier run: they may be damaged, and `meta.json` has no
+checksum. It reads one only to complete an installation, whose meta is in the store.
+
 A server with an in-memory store keeps its snapshots in memory too, because its state would not
 survive a restart either. All methods block and belong in a thread, unless their docstring says
 otherwise.
@@ -29,7 +32,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from registry.errors import Corrupt, DiskFull, RemoteProtocolError, StorageError
+from registry.errors import Corrupt, DamagedStore, DiskFull, RemoteProtocolError, StorageError
 from registry.private_files import make_private_directory, remove_tree
 from registry.raft.messages import SnapshotMeta
 from registry.storage.wal import sync_directory
@@ -70,6 +73,10 @@ class SnapshotStore(ABC):
         with _translated("read", snapshot_id), self._open(snapshot_id) as file:
             while chunk := file.read(_READ_BYTES):
                 yield chunk
+
+    def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
+        """`chunks` for a snapshot that an earlier run may have left. Raises `Corrupt`."""
+        return self.chunks(meta.id)
 
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
         """Start to receive the snapshot `meta`."""
@@ -157,16 +164,32 @@ class FileSnapshots(SnapshotStore):
     def __init__(self, root: Path) -> None:
         super().__init__()
         self._root = root
+        self._of_earlier_runs: list[Path] = []
         try:
             make_private_directory(root)
             for entry in sorted(root.iterdir()):
                 if entry.name.startswith((_BUILDING, _INCOMING)):
                     # An incomplete snapshot: its transfer or its writing will start again.
                     remove_tree(entry, ignore_errors=False)
-                elif (meta := _read_meta(entry)) is not None:
-                    self.metas[meta.id] = meta
+                elif _ID.fullmatch(entry.name):
+                    self._of_earlier_runs.append(entry)
         except OSError as error:
             raise StorageError(f"cannot use the snapshot directory {root}: {error}") from error
+
+    def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
+        path, digest = self._root / meta.id / "state.bin", hashlib.sha256()
+        for chunk in self.chunks(meta.id) if path.exists() else ():
+            digest.update(chunk)
+        if digest.hexdigest() != meta.checksum:
+            raise DamagedStore(path, "the server stopped while it installed this snapshot")
+        return self.chunks(meta.id)
+
+    def prune(self, keep: frozenset[str]) -> None:
+        """Also deletes the snapshots of earlier runs."""
+        while self._of_earlier_runs:
+            if (path := self._of_earlier_runs.pop()).name not in self.metas:
+                remove_tree(path)
+        super().prune(keep)
 
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
         """Raises `DiskFull` if the disk has no room for the snapshot, and `RemoteProtocolError` if
@@ -248,13 +271,3 @@ def _translated(verb: str, snapshot_id: str) -> Iterator[None]:
     except OSError as error:
         kind = DiskFull if error.errno in _FULL else StorageError
         raise kind(f"cannot {verb} snapshot {snapshot_id}: {error}") from error
-
-
-def _read_meta(path: Path) -> SnapshotMeta | None:
-    """The meta of a finished snapshot; None if `path` is anything else, or damaged."""
-    try:
-        meta = msgspec.json.decode((path / "meta.json").read_bytes(), type=SnapshotMeta)
-        whole = (path / "state.bin").stat().st_size == meta.size
-    except (OSError, msgspec.DecodeError):
-        return None
-    return meta if whole and meta.id == path.name else None

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from registry.errors import Corrupt
+from registry.errors import DamagedStore
 from registry.raft.config import RaftConfig
 from registry.raft.core import RaftCore
 from registry.raft.membership import new_cluster_id, voter_ids
@@ -72,11 +72,8 @@ class CoreStartup:
         applied = self._parts.machine.applied_index
         first, last = self._log.first_index(), self._log.last_index()
         if not first - 1 <= applied <= last:
-            raise Corrupt(
-                f"the state is at index {applied}, but the Raft log holds {first}..{last}; "
-                "restore this server from a backup, or empty its data directory, so that it joins "
-                "as a new server"
-            )
+            reason = f"the state is at index {applied}, but the Raft log holds {first}..{last}"
+            raise DamagedStore("a part of the store", reason)
         return self._new_core(restarted=not self._log.is_empty, silent=is_silent)
 
     def _may_have_forgotten(self) -> bool:

@@ -40,7 +40,7 @@ from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.reports import NEVER_MS
 from registry.raft.shell.requests import GROUP_ENTRIES
 from registry.raft.shell.settings import RaftSettings
-from registry.raft.shell.snapshots import KEPT, FileSnapshots, write_snapshot
+from registry.raft.shell.snapshots import FileSnapshots, write_snapshot
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
@@ -457,9 +457,8 @@ class TestOneServer:
         for index in range(1, 6):
             write_snapshot(left, SnapshotMeta(f"1-{index}-ab", index, 1, servers("a")), [b"x"])
         driver = single(store, snapshot_directory=tmp_path)
-        assert KEPT == 2
         async with running(driver):
-            await until(lambda: {p.name for p in tmp_path.iterdir()} == {"1-4-ab", "1-5-ab"})
+            await until(lambda: not any(tmp_path.iterdir()))
 
     async def test_a_single_server_has_no_ticks(self, caplog: pytest.LogCaptureFixture) -> None:
         now = [100.0]

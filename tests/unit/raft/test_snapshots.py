@@ -74,17 +74,20 @@ def test_received_bytes_must_be_those_sent(snapshots: SnapshotStore) -> None:
     assert snapshots.latest() is None
 
 
-def test_reopening_keeps_only_complete_snapshots(tmp_path: Path) -> None:
+def test_snapshots_of_an_earlier_run_are_verified_and_never_sent(tmp_path: Path) -> None:
     root = tmp_path / "snapshots"
     first = FileSnapshots(root)
     whole = write_snapshot(first, meta(3), [b"state"])
     broken = write_snapshot(first, meta(4), [b"state"])
-    (root / broken.id / "state.bin").write_bytes(b"sta")
+    (root / broken.id / "state.bin").write_bytes(b"stale")
     building = first.build(meta(5))
     building.write(b"never finished")
     (root / "a foreign file").write_text("x")
     again = FileSnapshots(root)
-    assert again.latest() == whole
+    assert again.latest() is None
+    assert list(again.verified_chunks(whole)) == [b"state"]
+    with pytest.raises(Corrupt, match=f"{broken.id}/state.bin is damaged"):
+        again.verified_chunks(broken)
     assert again.find(broken.id) is None
     assert not list(root.glob("building-*"))
     building.abort()

@@ -116,7 +116,7 @@ def test_damage_to_the_synced_log_is_refused_and_changes_nothing(
         raw[position] ^= 0x04
         the_log(victim).write_bytes(raw)
         for _ in range(2):
-            with pytest.raises(Corrupt, match="restore it from a backup") as refused:
+            with pytest.raises(Corrupt, match="Move the directory") as refused:
                 RocksStore.open(victim)
             assert one_line_naming(refused.value, victim)
         # Restoring the bit restores all data: the refused opening has deleted nothing.
@@ -143,6 +143,34 @@ def record_sizes(raw: bytes) -> list[int]:
         at = sum(sizes)
         sizes.append(7 + int.from_bytes(raw[at + 4 : at + 6], "little"))
     return sizes
+
+
+@pytest.mark.parametrize("damage", ["no CURRENT", "short manifest", "count of a batch"])
+def test_a_refusal_names_the_file_and_deletes_nothing(tmp_path: Path, damage: str) -> None:
+    live, victim = tmp_path / "live", tmp_path / "victim"
+    with contextlib.closing(RocksStore.open(live)) as store:
+        before_table = max(live.glob("MANIFEST-*")).read_bytes()
+        put(store, SYNCED[0])
+        store._database.flush()
+        for pair in SYNCED[1:]:
+            put(store, pair)
+        store.sync()
+        with contextlib.suppress(shutil.Error):  # the engine deletes the first log meanwhile
+            shutil.copytree(live, victim)
+    pattern = {"no CURRENT": "CURRENT", "short manifest": "MANIFEST-*"}.get(damage, "*.log")
+    path = max(victim.glob(pattern))
+    intact = path.read_bytes()
+    path.unlink()
+    if damage == "short manifest":
+        path.write_bytes(before_table)
+    elif damage == "count of a batch":
+        path.write_bytes(intact[:16] + b"\1" + intact[17:])
+    sizes = {each: each.stat().st_size for each in victim.iterdir()}
+    with pytest.raises(Corrupt, match=str(path)):
+        RocksStore.open(victim)
+    assert {each: each.stat().st_size for each in victim.iterdir()} == sizes
+    path.write_bytes(intact)
+    assert content(victim) == SYNCED
 
 
 def test_missing_log_is_refused(victim: Path) -> None:
@@ -176,13 +204,15 @@ def test_damaged_manifest_is_refused(victim: Path, file: str) -> None:
     # An older manifest may still exist; CURRENT names the one in use.
     path = current if file == "CURRENT" else victim / current.read_text().strip()
     path.write_bytes(b"nonsense" * 4)
-    with pytest.raises(Corrupt, match="restore it from a backup") as refused:
+    with pytest.raises(Corrupt, match="Move the directory") as refused:
         RocksStore.open(victim)
     assert one_line_naming(refused.value, victim)
 
 
 @pytest.mark.parametrize("of_snapshot", [False, True], ids=["store", "snapshot"])
-def test_reads_and_scans_report_a_damaged_table(tmp_path: Path, of_snapshot: bool) -> None:
+def test_reads_and_scans_report_a_damaged_table(
+    tmp_path: Path, of_snapshot: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with contextlib.closing(RocksStore.open(tmp_path)) as store:
         put(store, *((b"%05d" % number, os.urandom(100)) for number in range(3000)))
         store._database.flush()
@@ -190,6 +220,9 @@ def test_reads_and_scans_report_a_damaged_table(tmp_path: Path, of_snapshot: boo
     raw = bytearray(table.read_bytes())
     raw[len(raw) // 2] ^= 1
     table.write_bytes(raw)
+    with pytest.raises(Corrupt, match=f"^{table} is damaged"):
+        RocksStore.open(tmp_path)
+    monkeypatch.setattr("registry.storage.rocks._VERIFIED_BYTES_MAX", 0)  # as in a large store
     with contextlib.closing(RocksStore.open(tmp_path)) as store:
         reader = store.snapshot() if of_snapshot else store
         for reverse in (False, True):
@@ -197,6 +230,9 @@ def test_reads_and_scans_report_a_damaged_table(tmp_path: Path, of_snapshot: boo
                 list(reader.scan(b"0", reverse=reverse))
         with pytest.raises(Corrupt, match=str(tmp_path)):
             [reader.get(b"%05d" % number) for number in range(3000)]
+        if not of_snapshot:
+            with pytest.raises(Corrupt, match=f"^{table} is damaged"):
+                put(store, (b"k", b"v"))
 
 
 # -- what cannot be opened

@@ -18,7 +18,8 @@ from registry.storage.wal import (
     BLOCK_BYTES,
     SYNCS_PER_PADDING,
     SyncedFile,
-    find_tear,
+    Tear,
+    follow_logs,
     gains_by_padding,
     log_files,
     pad_log,
@@ -127,7 +128,7 @@ def test_any_flipped_bit_in_a_synced_record_header_is_refused(tmp_path: Path, bi
             raw = bytearray(whole)
             raw[position] ^= bit
             log_files(victim)[0].write_bytes(raw)
-            with pytest.raises(Corrupt, match="restore it from a backup"):
+            with pytest.raises(Corrupt, match="Move the directory"):
                 RocksStore.open(victim)
 
 
@@ -171,12 +172,20 @@ def test_gap_between_two_logs_ends_the_replay(two_logs: Path, tail: bytes) -> No
     raw = first.read_bytes()
     # Remove two batches, and add the remains of a lost page.
     first.write_bytes(raw[: len(raw) - 2 * batch_bytes(raw)] + tail)
-    assert find_tear(log_files(two_logs), lambda: 0, lambda: 0) is not None
+    assert isinstance(follow_logs(log_files(two_logs), 0), Tear)
     keys = content(two_logs)
     assert keys == [b"%06d" % number for number in range(len(keys))]
     assert 0 < len(keys) < everything
     assert second.with_name(second.name + ".cut").exists()
     assert content(two_logs) == keys
+
+
+def test_missing_oldest_log_is_refused(two_logs: Path) -> None:
+    with contextlib.closing(SyncedFile(two_logs)) as synced:
+        synced.note(5)
+    log_files(two_logs)[0].unlink()
+    with pytest.raises(Corrupt, match="was synced up to"):
+        RocksStore.open(two_logs)
 
 
 def test_gap_in_the_synced_logs_is_refused(two_logs: Path) -> None:

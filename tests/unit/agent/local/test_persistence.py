@@ -259,7 +259,7 @@ async def test_damaged_lines_are_logged_skipped_and_kept(
     path.write_bytes(line)
     await (await restarted(clock, tmp_path)).add_service(service("good"))
     assert list((await restarted(clock, tmp_path)).services) == ["good"]
-    assert path.read_bytes().startswith(line)
+    assert line[:-2] in path.read_bytes()
     assert str(path) in caplog.text
 
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from registry.agent.local import record_file
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
+from registry.errors import Corrupt
+from registry.guarded_files import guard_of
 
 
 @pytest.fixture
@@ -36,7 +39,7 @@ def test_a_crash_keeps_whole_changes(path: Path) -> None:
     content = path.read_bytes().rstrip(b"\0")
     assert stored(path) == {"b": 2, "c": 3}
     for size in range(len(content)):
-        path.write_bytes(content[:size])
+        path.write_bytes(content[:size] + bytes(9))
         assert stored(path) == ({"a": 1, "b": 2} if size > content.index(b"\n") else {})
     opened(path).append([change(d=4)])
     assert stored(path) == {"a": 1, "b": 2, "d": 4}
@@ -67,12 +70,12 @@ def test_the_file_stays_small(path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     for number in range(20):
         file.append([change(b=number)])
         assert stored(path) == {"a": 1, "b": number}
-        assert path.stat().st_size < 120 + 2 * record_file.RESERVE_BYTES
-        assert len(path.read_bytes().rstrip(b"\0")) < 120
+        assert path.stat().st_size < 200 + 2 * record_file.RESERVE_BYTES
+        assert len(path.read_bytes().rstrip(b"\0")) < 200
 
 
 def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record_file, "RESERVE_BYTES", 40)
+    monkeypatch.setattr(record_file, "RESERVE_BYTES", 100)
     file, write = opened(path), os.pwrite
     file.append([change(a=1, b=2, c=3)])
     size = path.stat().st_size
@@ -85,15 +88,49 @@ def test_removals_succeed_on_a_full_disk(path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(os, "pwrite", only_in_place)
     path.with_suffix(".tmp").symlink_to("/dev/full")
     with pytest.raises(OSError, match="full"):
-        file.append([change(d=4)])
+        file.append([change(d="x" * 60)])
     file.append([change(a=None)])
     opened(path).append([change(b=None)])  # after a restart
     assert stored(path) == {"c": 3}
-    assert list(path.parent.iterdir()) == [path]
+    assert set(path.parent.iterdir()) == {path, guard_of(path)}
 
 
-def test_a_lost_sector_costs_only_its_changes(path: Path) -> None:
+def test_without_the_guard_damage_costs_only_its_changes(path: Path) -> None:
     opened(path).append([change(a=1), change(a=None, b=2), change(c=3)])
-    path.write_bytes(path.read_bytes().replace(b'"b",', bytes(4)))
+    path.write_bytes(path.read_bytes().replace(b'"b",2', b'"b",3'))
+    guard_of(path).unlink()
     opened(path).append([change(d=4)])
+    assert guard_of(path).exists()
     assert stored(path) == {"a": 1, "c": 3, "d": 4}
+
+
+@pytest.mark.parametrize("is_last_write", [True, False])
+def test_only_the_last_write_may_lack_a_sector(path: Path, is_last_write: bool) -> None:
+    file = opened(path)
+    file.append([change(a=1)])
+    file.append([change(**{"b" * 600: 2}), change(c=3)])
+    if not is_last_write:
+        file.append([change(d=4)])
+    path.write_bytes(path.read_bytes().replace(b"b" * 512, bytes(512)))
+    if is_last_write:
+        assert stored(path) == {"a": 1}
+    else:
+        with pytest.raises(Corrupt):
+            opened(path)
+
+
+def test_no_flipped_bit_and_no_truncation_changes_the_records(path: Path) -> None:
+    opened(path).append([change(a=1), change(a=None, b=2)])
+    whole = path.read_bytes().rstrip(b"\0") + bytes(2)
+    for at, byte in enumerate(whole):
+        flipped = [bytes([byte ^ 1 << bit]) + whole[at + 1 :] for bit in range(8)]
+        for rest in (b"", *flipped):
+            path.write_bytes(whole[:at] + rest)
+            with suppress(Corrupt):
+                assert stored(path) == {"b": 2}
+
+
+def test_a_file_that_an_older_version_has_changed_is_read(path: Path) -> None:
+    opened(path).append([change(a=1)])
+    path.write_bytes(path.read_bytes().replace(b"\0", b'[["n","b",2]]\n', 1))
+    assert stored(path) == {"a": 1, "b": 2}

@@ -33,7 +33,7 @@ def test_a_keyring_is_saved_and_only_its_owner_can_read_it(tmp_path: Path) -> No
     assert load_keyring(path) == (B, A)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert json.loads(path.read_text())[0] == b64encode(B).decode()
-    assert [entry.name for entry in path.parent.iterdir()] == ["local.keyring"]
+    assert {entry.name for entry in path.parent.iterdir()} == {path.name, "local.keyring.guard"}
 
 
 def test_a_keyring_that_others_can_read_is_protected_at_startup(tmp_path: Path) -> None:
@@ -54,8 +54,8 @@ def test_a_keyring_that_others_can_read_is_protected_at_startup(tmp_path: Path) 
 
 
 def test_an_interrupted_write_does_not_block_the_next(tmp_path: Path) -> None:
-    (tmp_path / "ring.new").write_text("half")
-    (tmp_path / "ring.new").chmod(0o644)
+    (tmp_path / "ring.tmp").write_text("half")
+    (tmp_path / "ring.tmp").chmod(0o644)
     write_keyring(tmp_path / "ring", [A])
     assert stat.S_IMODE((tmp_path / "ring").stat().st_mode) == 0o600
 

@@ -1,0 +1,1 @@
+"""Damages each kind of file of stopped agents (operations.md, "Damaged files")."""

@@ -1,0 +1,88 @@
+"""The kinds of files in a data directory, and the ways to damage them."""
+
+from __future__ import annotations
+
+import os
+import random
+from fnmatch import fnmatch
+from pathlib import Path
+
+#: Positions for each file in `make damage-campaign`; 0 selects the short form.
+ROUNDS = int(os.environ.get("REGISTRY_DAMAGE_ROUNDS", "0"))
+
+#: An operator deletes these on purpose, as in Consul. The agent then uses its configuration.
+_RESET_BY_DELETING = ("node-id", "acl-tokens.json", "serf/*.keyring")
+
+#: Damage to these may stop the start.
+NEEDED = (
+    "store/*.log",
+    "store/*.sst",
+    "store/MANIFEST-*",
+    "store/CURRENT",
+    "raft/snapshots/*/state.bin",
+    "node-id",
+    "registrations",
+    "acl-tokens.json",
+    "serf/*.keyring",
+)
+CHECK_STATE = "checks/state/*"
+#: The agent must start whatever happens to these.
+DISPENSABLE = (
+    "store/OPTIONS-*",
+    "store/IDENTITY",
+    "store/rocksdict-config.json",
+    "store/SYNCED",
+    "store/LOCK",
+    "store/LOG*",
+    "raft/snapshots/*/meta.json",
+    "raft/peers.info",
+    "raft/skip.info",
+    "serf/*.snapshot",
+    "auto_encrypt/agent.pem",
+    "auto_encrypt/ca.pem",
+    "*.guard",
+    CHECK_STATE,
+)
+
+#: The content of a directory, by relative path.
+Image = dict[str, bytes]
+
+
+def kind_of(name: str) -> str:
+    kinds = [kind for kind in (*NEEDED, *DISPENSABLE) if fnmatch(name, kind)]
+    assert kinds, f"{name} is of an unknown kind: add it here and to operations.md"
+    return kinds[0]
+
+
+def damages_of(name: str) -> tuple[str, ...]:
+    return ("flip", "cut", "empty", *(() if kind_of(name) in _RESET_BY_DELETING else ("delete",)))
+
+
+def image_of(directory: Path) -> Image:
+    paths = sorted(path for path in directory.rglob("*") if path.is_file())
+    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+
+
+def damage(path: Path, how: str, chance: random.Random) -> int:
+    """Damage the file in place, and return the position."""
+    raw = bytearray(path.read_bytes() or b"\0")
+    used = len(raw.rstrip(b"\0")) or 1  # logs and registrations end with reserved zeros
+    # Headers and footers are small, and their checksums are the weakest.
+    at = chance.choice(chance.choice([range(used)] * 3 + [range(used)[:20], range(used)[-60:]]))
+    if how == "flip":
+        raw[at] ^= chance.choice([1 << bit for bit in range(8)] + [0xFF])
+    if how == "delete":
+        path.unlink()
+    else:
+        path.write_bytes({"flip": raw, "cut": raw[:at], "empty": b""}[how])
+    return at
+
+
+def validate_message(message: str, path: Path) -> None:
+    assert "\n" not in message, message
+    # No file lists the logs, so the number of a missing one is unknown.
+    name = path.with_name("*.log") if path.suffix == ".log" and not path.exists() else path
+    # RocksDB does not always say which table it was reading.
+    is_some_table = path.suffix == ".sst" and str(path.with_name("*.sst")) in message
+    assert str(name) in message or is_some_table, message
+    assert "Move the directory" in message or f"{path}.guard, " in message, message

@@ -1,0 +1,177 @@
+"""With any damaged file, an agent serves the right data, or refuses to start and destroys nothing.
+
+The image of a running agent's directory is what `kill -9` leaves. The server is the only voter, so
+it starts at once with a copied directory. `test_remedies.py` has the members of a cluster.
+"""
+
+from __future__ import annotations
+
+import random
+import shutil
+from asyncio import to_thread
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from damage.content import KEYS, ROTATED_KEY, Operator
+from damage.files import (
+    CHECK_STATE,
+    DISPENSABLE,
+    NEEDED,
+    ROUNDS,
+    Image,
+    damage,
+    damages_of,
+    image_of,
+    kind_of,
+    validate_message,
+)
+from registry.errors import Corrupt
+from registry.raft.messages import SnapshotMeta
+from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.snapshots import FileSnapshots, write_snapshot
+from registry.state.machine import StateMachine
+from registry.storage.rocks import RocksStore
+from registry.testing.agent_cluster import loopback_address
+from registry.testing.ports import free_ports
+from registry.testing.process import PORT_NAMES
+from support.authorities import VERIFY, FileAuthority
+from support.secure_agents import member, until
+from support.seeds import seed_from
+
+
+class Victim:
+    """One agent, the images of its directory, and the answers that it must give."""
+
+    def __init__(self, data_dir: Path, keys: dict[str, Any]) -> None:
+        self.data_dir = data_dir
+        host = loopback_address()
+        ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES), host), strict=True))
+        self.keys = KEYS | keys | {"ports": ports, "bind_addr": host, "client_addr": host}
+        self.gossip_address = f"{host}:{ports['serf_lan']}"
+        self.operator = Operator(f"{host}:{ports['http']}", data_dir)
+        self.images: dict[str, Image] = {}
+        self.expected: dict[str, Any] = {}
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        async with member(self.data_dir, self.keys, None):
+            yield
+
+    async def take_images(self) -> None:
+        async with self.running():
+            await to_thread(self.operator.write_keys, self.data_dir.name)
+            await to_thread(self.operator.fill_agent)
+            await until((self.data_dir / "serf" / "local.snapshot").exists)
+            self.expected = await to_thread(self.operator.everything)
+            self.images["killed"] = image_of(self.data_dir)
+        self.images["stopped"] = image_of(self.data_dir)
+
+    def put_back(self, state: str) -> None:
+        shutil.rmtree(self.data_dir)
+        for name, raw in self.images[state].items():
+            (self.data_dir / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.data_dir / name).write_bytes(raw)
+
+    async def outcome(self, name: str) -> str:
+        """Start the agent, whose file `name` is damaged."""
+        before = image_of(self.data_dir)
+        try:
+            async with self.running():
+                found = await to_thread(self.operator.everything)
+        except (Corrupt, ExceptionGroup) as raised:
+            # The fixture's task group wraps the error once.
+            (error,) = getattr(raised, "exceptions", [raised])
+            if not isinstance(error, Corrupt) or kind_of(name) not in NEEDED:
+                raise
+            validate_message(str(error), self.data_dir / name)
+            changed = dict(before.items() - image_of(self.data_dir).items())
+            lost = {each for each in changed if kind_of(each) in NEEDED}
+            if not name.startswith("store/"):  # an intact store changes when it is opened
+                lost = {each for each in lost if not each.startswith("store/")}
+            assert not lost
+            return "refused"
+        if kind_of(name) == CHECK_STATE and found != self.expected:
+            # As after a crash that loses the last report.
+            check = self.expected["agent/checks"]["service:web"]
+            unknown = {"service:web": check | {"Status": "critical", "Output": ""}}
+            assert found == self.expected | {"agent/checks": unknown}
+            return "check is critical"
+        assert found == self.expected
+        return "right data"
+
+
+def begin_installation(data_dir: Path) -> None:
+    """Leave the directory as a crash does during the installation of a snapshot."""
+    with closing(RocksStore.open(data_dir / "store")) as store, closing(store.snapshot()) as view:
+        log, machine = DiskLog(store), StateMachine(store)
+        index = machine.applied_index
+        meta = SnapshotMeta(f"1-{index}-ab", index, log.term(index) or 0, log.configuration)
+        snapshots = FileSnapshots(data_dir / "raft" / "snapshots")
+        log.begin_install(write_snapshot(snapshots, meta, machine.dump(view)))
+        store.sync()
+
+
+def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str]]:
+    """Yield the image, the file and the damage of each case."""
+    by_kind = defaultdict(list)
+    for state, image in victim.images.items():
+        for name in image:
+            if state != "installing" or name.startswith("raft/snapshots/"):
+                by_kind[kind_of(name)].append((state, name))
+    for kind, files in by_kind.items():
+        if ROUNDS:
+            yield from ((*file, how) for file in files for how in damages_of(kind))
+            more = ("flip", "flip", "cut") * ROUNDS
+            yield from ((*chance.choice(files), how) for how in more)
+        elif ("server" in victim.keys) != kind.startswith(("node-id", "auto_encrypt/")):
+            with_data = [(state, name) for state, name in files if victim.images[state][name]]
+            damages = damages_of(kind) if kind in NEEDED else [chance.choice(damages_of(kind))]
+            yield from ((*chance.choice(with_data or files), how) for how in damages)
+
+
+async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    seed = seed_from("REGISTRY_DAMAGE_SEED")
+    print(f"REGISTRY_DAMAGE_SEED={seed}")
+    chance = random.Random(seed)
+    table: dict[str, Counter[str]] = defaultdict(Counter)
+
+    async def try_all(victim: Victim) -> None:
+        for state, name, how in cases(victim, chance):
+            victim.put_back(state)
+            at = damage(victim.data_dir / name, how, chance)
+            caplog.clear()
+            try:
+                table[kind_of(name)][await victim.outcome(name)] += 1
+                assert "Traceback" not in caplog.text
+            except BaseException as error:
+                error.add_note(f"{state} {victim.data_dir.name}: {how} {name} at {at}")
+                raise
+
+    authority = FileAuthority(tmp_path / "tls")
+    role = {"server": True, "bootstrap": True, "auto_encrypt": {"allow_tls": True}}
+    tls = authority.issue(minutes=600) | VERIFY
+    server = Victim(tmp_path / "server", role | tls)
+    async with server.running():
+        await to_thread(server.operator.fill_cluster)
+    await server.take_images()
+    begin_installation(server.data_dir)
+    server.images["installing"] = image_of(server.data_dir)
+    await try_all(server)
+
+    server.put_back("stopped")
+    joining = {"start_join": [server.gossip_address], "encrypt": ROTATED_KEY}
+    tls = {"ca_file": str(authority.file), "auto_encrypt": {"tls": True}}
+    client = Victim(tmp_path / "client", joining | tls)
+    async with server.running():
+        await client.take_images()
+        await try_all(client)
+
+    for kind, outcomes in sorted(table.items()):
+        print(f"{kind:30}", ", ".join(f"{count} {name}" for name, count in outcomes.items()))
+    assert set(table) == {*NEEDED, *DISPENSABLE}
+    assert all(table[kind]["refused"] for kind in NEEDED)

@@ -1,0 +1,116 @@
+"""Real agents refuse a damaged file, and work again after the steps that their message gives."""
+
+from __future__ import annotations
+
+import random
+import re
+from functools import partial
+from pathlib import Path
+from tempfile import mkdtemp
+
+import pytest
+
+from damage.content import DEFAULT_TOKEN, KEYS, ROOT, ROTATED_KEY, Operator
+from damage.files import ROUNDS, damage, damages_of, image_of, kind_of, validate_message
+from registry.testing.agent_cluster import AgentCluster
+from registry.testing.process import AgentProcess, wait_until
+from support.seeds import seed_from
+
+OF_STORE = ("store/CURRENT", "store/*.log", "store/*.sst", "store/MANIFEST-*")
+OF_AGENT = ("serf/local.keyring", "registrations", "acl-tokens.json")
+CONFIG = KEYS | {"autopilot": {"server_stabilization_time": "1s"}}
+
+
+def operator_of(agent: AgentProcess) -> Operator:
+    return Operator(agent.http_address, agent.data_dir)
+
+
+def refusal(agent: AgentProcess) -> str:
+    """Start the agent. Returns its last line if it ends, or "" if it runs."""
+    agent.log_path.unlink()
+    process = agent.start(wait=False).process
+    assert process is not None
+    wait_until(lambda: not agent.is_running or "running!" in agent.log_tail(10**6), agent.log_tail)
+    log = agent.log_path.read_text()
+    assert not re.search("Traceback|panic", log), log
+    if agent.is_running:
+        return ""
+    assert (process.returncode, len(re.findall("is damaged|is missing", log))) == (1, 1), log
+    return log.splitlines()[-1]
+
+
+def follow(message: str, agent: AgentProcess, backup: Path | None) -> None:
+    """Do what the message says, and nothing else. Only a single server has a `backup`."""
+    if found := re.search(r"Move the directory (\S+) out of the data directory", message):
+        Path(found[1]).rename(mkdtemp(dir=agent.root))
+    if found := re.search(r"or delete (.+?), ", message):
+        for name in found[1].split(" and "):
+            Path(name).unlink()
+    if "set `encrypt` to the gossip key that the cluster uses now" in message:
+        agent.write_config("20-key.json", {"encrypt": ROTATED_KEY})
+    operator = operator_of(agent.start())
+    operator.wait()
+    if backup and "only server, start it and run `registry snapshot restore`" in message:
+        agent.run("snapshot", "restore", f"-token={ROOT}", str(backup))
+    if "`registry acl set-agent-token`" in message:
+        agent.run("acl", "set-agent-token", f"-token={ROOT}", "default", DEFAULT_TOKEN)
+    if "register its services and checks again" in message:
+        operator.register()
+
+
+def is_back(agent: AgentProcess, node_id: str, cluster: AgentCluster) -> bool:
+    """Whether the catalog has the agent with its service, and all servers vote."""
+    api = operator_of(agent).api
+    node = api.get(f"/v1/catalog/node/{agent.name}?stale").json()
+    peers = api.get("/v1/operator/raft/configuration?stale").json()["Servers"]
+    ids = {(each.data_dir / "node-id").read_text() for each in cluster.servers}
+    is_listed = bool(node) and node["Node"]["ID"] == node_id and "web" in node["Services"]
+    return is_listed and {peer["ID"] for peer in peers if peer["Voter"]} == ids
+
+
+@pytest.mark.parametrize(
+    ("servers", "clients", "kinds"),
+    [
+        pytest.param(1, 0, OF_STORE + OF_AGENT, id="single server"),
+        pytest.param(3, 0, (*OF_STORE, *OF_AGENT, "store/SYNCED"), id="member of three"),
+        pytest.param(1, 1, ("node-id", *OF_AGENT), id="client"),
+    ][: None if ROUNDS else 2],
+)
+def test_the_remedy_works(
+    tmp_path: Path, servers: int, clients: int, kinds: tuple[str, ...]
+) -> None:
+    seed = seed_from("REGISTRY_DAMAGE_SEED")
+    print(f"REGISTRY_DAMAGE_SEED={seed}")
+    chance = random.Random(seed)
+    with AgentCluster(tmp_path, servers=servers, clients=clients, config=CONFIG) as cluster:
+        agent = cluster.agents[-1]
+        operator = operator_of(agent)
+        wan = operator_of(cluster.servers[0]).api
+        operator.wait()
+        wait_until(lambda: len(wan.get("/v1/agent/members?wan=1").json()) == servers, "a WAN pool")
+        operator.fill_cluster()
+        operator.fill_agent()
+        backup = tmp_path / "backup.snap" if servers == 1 else None
+        for number, kind in enumerate(kinds if ROUNDS else kinds[:1]):
+            operator.write_keys(str(number))
+            expected = operator.everything()
+            if backup:
+                backup.write_bytes(operator.api.get("/v1/snapshot").body)
+            # A clean stop moves the content of the log into a table.
+            (agent.kill if number % 2 else agent.stop)()
+            assert all(map(kind_of, image_of(agent.data_dir)))
+            path, how = max(agent.data_dir.glob(kind)), chance.choice(damages_of(kind))
+            at = damage(path, how, chance)
+            message = refusal(agent)
+            print(f"{how} {kind} at {at}: {message or 'starts'}")
+            assert message or number, "any damage to the first kind is refused"
+            if message:
+                validate_message(message, path)
+                follow(message, agent, backup)
+            operator.wait()
+            node_id = (agent.data_dir / "node-id").read_text()
+            wait_until(partial(is_back, agent, node_id, cluster), agent.log_tail, seconds=90)
+            if re.search("Move the directory|gets a new id", message):
+                expected["id"] = node_id
+            assert operator.everything() == expected
+            assert operator.api.get("/v1/kv/?recurse&stale").json() == expected["kv/?recurse"]

@@ -1,0 +1,49 @@
+"""A file and its guard after crashes, upgrades and changes by hand."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from registry.errors import Corrupt
+from registry.guarded_files import guard_of, read_guarded, write_guarded
+from registry.private_files import replace_private_file
+
+
+@pytest.mark.parametrize("old", [None, b"old"])
+def test_a_crash_between_the_two_files_is_no_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old: bytes | None
+) -> None:
+    path = tmp_path / "file"
+    if old:
+        write_guarded(path, old)
+    seen = []
+
+    def replace_and_restart(target: Path, content: bytes) -> None:
+        monkeypatch.undo()
+        replace_private_file(target, content)
+        seen.append(read_guarded(path, bytes, ""))
+
+    monkeypatch.setattr("registry.guarded_files.replace_private_file", replace_and_restart)
+    write_guarded(path, b"new")
+    assert [*seen, read_guarded(path, bytes, "")] == [old or b"new", b"new"]
+
+
+def test_a_file_without_a_guard_is_accepted_and_guarded(tmp_path: Path) -> None:
+    path = tmp_path / "file"
+    path.write_text("1")
+    assert read_guarded(path, int, "") == 1
+    path.write_text("2")
+    with pytest.raises(Corrupt, match=r"changed the file, delete only file\.guard"):
+        read_guarded(path, int, "")
+    guard_of(path).unlink()
+    assert read_guarded(path, int, "") == 2
+
+
+def test_a_deleted_file_starts_anew(tmp_path: Path) -> None:
+    write_guarded(path := tmp_path / "file", b"1")
+    path.unlink()
+    assert read_guarded(path, int, "") is None
+    write_guarded(path, b"2")
+    assert read_guarded(path, int, "") == 2
