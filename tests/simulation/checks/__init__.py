@@ -3,8 +3,9 @@
 from simulation.checks.base import Check
 from simulation.checks.leaders import Leaders
 from simulation.checks.logs import Logs
+from simulation.checks.promises import Promises
 from simulation.checks.recovery import Recovery
 from simulation.checks.replicas import Replicas
 from simulation.checks.voters import Voters
 
-CHECKS: list[type[Check]] = [Leaders, Replicas, Voters, Logs, Recovery]
+CHECKS: list[type[Check]] = [Leaders, Promises, Replicas, Voters, Logs, Recovery]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
-from registry.raft.messages import Entry
+from registry.raft.messages import AnyMessage, Entry
 from registry.raft.ready import RoleChange
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
@@ -19,6 +19,9 @@ class Check:
 
     def role_changed(self, server: Agent, change: RoleChange) -> None:
         """The server has a new role or a new leader."""
+
+    def sent(self, server: Agent, message: AnyMessage) -> None:
+        """The server passes this message to its transport."""
 
     def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
         """The server has applied these entries; after a crash, perhaps for the second time."""

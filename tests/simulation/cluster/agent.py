@@ -22,7 +22,7 @@ from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
-from registry.raft.messages import Entry
+from registry.raft.messages import AnyMessage, Entry
 from registry.raft.ready import RoleChange
 from registry.raft.shell.driver import RaftDriver
 from simulation.cluster import plugin
@@ -108,6 +108,13 @@ class Agent(Host):
         """Call the checks after these methods. Nothing else knows the driver's private names."""
         self.driver, machine, checks = driver, driver._machine, self.cluster.checks
         apply_now, change_role, install = driver._apply_now, driver._change_role, machine.install
+        send = driver._transport.send
+
+        def sent(messages: Sequence[AnyMessage]) -> None:
+            for check in checks:
+                for message in messages:
+                    check.sent(self, message)
+            send(messages)
 
         def applied(entries: Sequence[Entry]) -> None:
             apply_now(entries)
@@ -123,6 +130,7 @@ class Agent(Host):
             install(prepared)
             self.scheduler.note("snapshot installed", self.name)
 
+        driver._transport.send = sent
         driver._apply_now, driver._change_role, machine.install = applied, role_changed, installed
 
 
