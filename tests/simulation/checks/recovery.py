@@ -11,6 +11,10 @@ from simulation.cluster.agent import Agent
 #: TCP may wait 6 s before it sends again, and an election takes up to 10 s and may fail.
 _WRITE_S = 40
 
+#: Gossip takes a new address only once the old one is declared dead. If no other member confirms
+#: the suspicion, that takes 24 probe intervals, which last 3 s in most runs.
+_MOVED_S = 72
+
 #: Gossip retries a failed member at random every 30 s; autopilot then watches it for 10 s.
 _WHOLE_S = 180
 
@@ -18,7 +22,8 @@ _WHOLE_S = 180
 class Recovery(Check):
     async def verify(self) -> None:
         cluster = self.cluster
-        await cluster.within(_WRITE_S, "recovery", self._leader_error)
+        moved_s = _MOVED_S if cluster.scheduler.counts["address changed"] else 0
+        await cluster.within(_WRITE_S + moved_s, "recovery", self._leader_error)
         await cluster.within(_WHOLE_S, "recovery", self._members_error)
 
     async def _write_error(self, agent: Agent) -> str:
