@@ -15,6 +15,7 @@ Invariant: the local log holds only committed entries.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from registry.errors import NotLeader
 from registry.raft.core import RaftCore
@@ -47,6 +48,12 @@ class LoggedConsensus(RaftCore):
     _trimmed_at = 0  # our last index when the engine no longer had the entries after it
     _reported_index = 0
     _awaited: tuple[int, int] | None = None  # commit index and tick of an unreached heartbeat
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Takes the arguments of `RaftCore`."""
+        super().__init__(*arguments, **options)
+        # After a crash the log may be ahead of the state, and no further entry follows a seal.
+        self._log.commit_to(self._log.last_index)
 
     # -- state -------------------------------------------------------------------------------
 

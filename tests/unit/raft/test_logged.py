@@ -268,3 +268,15 @@ def test_calls_that_fail_and_succeed_in_turn_do_not_fill_the_log(caplog: Any) ->
                 health.failed(EngineUnavailable("engine", "no notifications"))
                 health.succeeded()
         assert len(caplog.records) == lines
+
+
+def test_a_restarted_server_applies_its_log_without_the_engine() -> None:
+    """A power failure can keep entries but lose the applied state. They may end with a seal."""
+    bench = Bench()
+    core, entries = bench.core, log_of(TERM, TERM, first=SEAL + 1)
+    core.extend(entries)
+    bench.step()
+    bench.core = LoggedConsensus(
+        core.config, bench.log, core.hard_state, core.configuration, SEAL, random.Random(1)
+    )
+    assert bench.step("committed") == list(entries)
