@@ -35,7 +35,7 @@ from registry.http.api import (
     text_response,
 )
 from registry.http.caching import AnswerCache
-from registry.http.errors import to_error, to_response
+from registry.http.errors import to_response
 from registry.http.formatting import encode_head, format_body, format_short_body
 from registry.http.kept.answers import KeptAnswers, Repetition
 from registry.http.kept.first_reads import KEY_PATTERN, FirstReads
@@ -45,9 +45,9 @@ from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
 from registry.http.targets import resolve
+from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
-from registry.state.base import Refused
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
@@ -213,8 +213,7 @@ class RequestPipeline:
         """Like `answer`, for a result of `find_write`."""
         started_s, response = time.perf_counter(), write.success
         try:
-            if type(result := await write.model.agent.write(write.command)) is Refused:
-                raise to_error(result)
+            await write_command(write.model, write.command)
         except Exception as problem:  # every error gets a response
             request = msgspec.structs.replace(write.model, client=client)
             response = _error_response(request, KEY_PATTERN.encode() + write.key, b"", problem)

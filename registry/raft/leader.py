@@ -45,7 +45,7 @@ from registry.raft.quorum import majority, reached_by_majority
 from registry.raft.reads import Rounds
 from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
-from registry.raft.transfer import Transfer, TransferInProgress, best_target
+from registry.raft.transfer import Transfer, TransferInProgress, best_target, choose_target
 
 #: A learner gets this fraction of a voter's window, so that it does not slow down the peers that a
 #: commit waits for (R-30). With fewer messages in flight than this minimum, the network's latency
@@ -515,11 +515,7 @@ class Leader:
     def transfer(self, target: str | None) -> None:
         """Start to transfer leadership (R-47). Raises `ChangeRejected` if `target` cannot lead."""
         voters = {i: p for i, p in self.peers.items() if i in self._replica.voters}
-        chosen = target if target is not None else best_target(voters)
-        if chosen is None:
-            raise ChangeRejected("there is no other voter to hand leadership to")
-        if chosen not in voters:
-            raise ChangeRejected(f"{chosen} can not lead: it is not another voter of this cluster")
+        chosen = choose_target(voters, target)
         deadline = self._replica.now + self._replica.config.election_ticks
         self._transfer = Transfer(chosen, deadline)
         self._is_lease_suspended = True

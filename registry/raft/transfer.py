@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from registry.errors import Unavailable
+from registry.raft.membership import ChangeRejected
 from registry.raft.progress import Progress
 
 
@@ -42,3 +43,13 @@ def best_target(voters: Mapping[str, Progress]) -> str | None:
     """The voter with the highest `match`, then the latest reply: it can lead soonest (R-47)."""
     best = max(voters.items(), key=lambda item: (item[1].match, item[1].heard_at), default=None)
     return best[0] if best else None
+
+
+def choose_target(voters: Mapping[str, Progress], wanted: str | None) -> str:
+    """The `wanted` voter, or the best one if None. Raises `ChangeRejected` if it cannot lead."""
+    chosen = wanted if wanted is not None else best_target(voters)
+    if chosen is None:
+        raise ChangeRejected("there is no other voter to hand leadership to")
+    if chosen not in voters:
+        raise ChangeRejected(f"{chosen} can not lead: it is not another voter of this cluster")
+    return chosen

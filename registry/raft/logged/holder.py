@@ -30,7 +30,7 @@ from registry.raft.progress import Inflight, Progress
 from registry.raft.quorum import majority
 from registry.raft.ready import ReadState
 from registry.raft.replica import Replica
-from registry.raft.transfer import TransferInProgress, best_target
+from registry.raft.transfer import TransferInProgress, choose_target
 
 #: A claim lasts this many times the stickiness of Raft, and so does its lease: 2 s and 1.7 s.
 CLAIM_FACTOR = 2
@@ -229,13 +229,7 @@ class ClaimHolder:
 
     def transfer(self, target: str | None) -> None:
         """Refuse further proposals, and resign when the earlier ones are applied."""
-        voters = self._voters()
-        chosen = target or best_target(voters)
-        if chosen is None:
-            raise ChangeRejected("there is no other voter to hand leadership to")
-        if chosen not in voters:
-            raise ChangeRejected(f"{chosen} can not lead: it is not another voter of this cluster")
-        self._successor = chosen
+        self._successor = choose_target(self._voters(), target)
 
     def end(self) -> None:
         replica = self._replica
