@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 
 from registry.errors import NotFound, Rejected
 from registry.membership.addresses import Address, format_address
@@ -140,6 +140,7 @@ class GossipPool:
     async def _loop(self) -> None:
         """Collect input, then step once, until this member has left or lost its name."""
         core, wake = self._live.running, self._live.wake
+        loop = asyncio.get_running_loop()
         while not self._live.left.is_set() and self._name_lost is None:
             wake.clear()
             now = now_ms()
@@ -149,11 +150,14 @@ class GossipPool:
             core.advance(now)
             for output in core.take_output():
                 self._perform(output)
-            delay_s = (core.next_deadline_ms() - now_ms()) / 1000
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(0.0, delay_s)):
-                    await wake.wait()
-            await asyncio.sleep(0)  # a flood of packets must not starve the other tasks
+            if wake.is_set():
+                await asyncio.sleep(0)  # a flood of packets must not starve the other tasks
+                continue
+            timer = loop.call_later((core.next_deadline_ms() - now_ms()) / 1000, wake.set)
+            try:
+                await wake.wait()
+            finally:
+                timer.cancel()
 
     def _perform(self, output: PoolOutput) -> None:
         match output:
