@@ -13,6 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
 
+from msgspec.structs import replace
+
+from registry.membership.swim.config import LAN_SWIM
 from registry.tasks import is_set_within
 from simulation.checks import CHECKS
 from simulation.checks.recovery import Recovery
@@ -121,7 +124,7 @@ class Scenario:
     async def _break(self, group: asyncio.TaskGroup) -> None:
         chance, weights = self._chance, [FAULTS[fault] for fault in self._faults]
         while True:
-            await asyncio.sleep(chance.expovariate(1 / 6))
+            await asyncio.sleep(chance.expovariate(1 / 6) % self._options.seconds)
             self.cluster.stirred.set()
             # Faults come milliseconds apart, so that one hits the middle of a migration.
             for fault in chance.choices(self._faults, weights, k=chance.randint(1, 3)):
@@ -174,7 +177,9 @@ def simulate(seed: int, options: Options) -> Outcome:
 
 
 def _run(scheduler: Scheduler, options: Options) -> Outcome:
-    with substituted(scheduler):
+    # No setting turns the compression of gossip off, and it takes a sixth of a run's CPU time.
+    swim = replace(LAN_SWIM, compresses=scheduler.chance("compression").random() < 0.05)
+    with substituted(scheduler), patch("registry.agent.gossip.pool_settings.LAN_SWIM", swim):
         scenario = Scenario(scheduler, options)
         logging.root.handlers = [_LogReader(scenario.cluster)]
         scenario.cluster.tester.spawn(scenario.run())

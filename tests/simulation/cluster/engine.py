@@ -7,7 +7,7 @@ import enum
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.testing.memory_engine import LogInMemory
@@ -32,6 +32,14 @@ class Mishap(enum.Enum):
     REPLY_SLOW = "reply slow"
 
 
+class _Call(NamedTuple):
+    key: tuple[str, str]  # engine and name of the log
+    method: str
+    arguments: tuple[Any, ...]
+    mishap: Mishap | None
+    answer: asyncio.Future[Any]
+
+
 class Engines:
     """All logs of a run. In "etcd", a holder cannot renew a claim that has expired."""
 
@@ -39,6 +47,7 @@ class Engines:
         self.process, self._scheduler, self._chance = Process(host), host.scheduler, host.chance
         self.logs: defaultdict[tuple[str, str], LogInMemory] = defaultdict(LogInMemory)
         self._rules: list[tuple[list[Host], Mishap, str, float]] = []
+        self._waiting: defaultdict[tuple[str, str], list[_Call]] = defaultdict(list)
 
     @contextmanager
     def disturbed(
@@ -58,9 +67,7 @@ class Engines:
         if mishap is Mishap.LOST:
             await answer
         if mishap is not Mishap.REFUSED:
-            serving = self.process.spawn(self._serve(key, method, arguments, mishap, answer))
-            if method == "wait":
-                answer.add_done_callback(lambda _: serving.cancel())
+            self._send(_Call(key, method, arguments, mishap, answer))
         if mishap in (Mishap.REFUSED, Mishap.LATE):
             await asyncio.sleep(self._delay_s(is_slow=False))
             raise ConnectionError(f"the call was {mishap.value}")
@@ -78,23 +85,30 @@ class Engines:
     def _delay_s(self, *, is_slow: bool) -> float:
         return 0.0002 + self._chance.random() ** 2 * (_LATE_S_MAX if is_slow else 0.002)
 
-    async def _serve(
-        self,
-        key: tuple[str, str],
-        method: str,
-        arguments: tuple[Any, ...],
-        mishap: Mishap | None,
-        answer: asyncio.Future[Any],
-    ) -> None:
-        for _ in range(2 if mishap is Mishap.DUPLICATED else 1):
-            await asyncio.sleep(self._delay_s(is_slow=mishap in (Mishap.SLOW, Mishap.LATE)))
-            result = await self._execute(key, method, arguments)
+    def _send(self, call: _Call) -> None:
+        delay_s = self._delay_s(is_slow=call.mishap in (Mishap.SLOW, Mishap.LATE))
+        self.process.call_later(delay_s, self._serve, call)
+
+    def _serve(self, call: _Call) -> None:
+        """Only `wait` would suspend, so this needs no task, which would cost a tenth of a run."""
+        key, method, arguments, mishap, answer = call
+        if method == "wait" and self.logs[key].end <= arguments[0]:
+            if not answer.done():
+                self._waiting[key].append(call)
+            return
+        result = self._execute(key, method, arguments)
+        if method == "append":
+            for waiting in self._waiting.pop(key, ()):
+                self._serve(waiting)
+        if mishap is Mishap.DUPLICATED:
+            self._send(call._replace(mishap=None))
+            return
         if mishap is Mishap.REPLY_LOST:
             result = ConnectionError("the reply was lost")
         arrives_s = self._scheduler.now_s + self._delay_s(is_slow=mishap is Mishap.REPLY_SLOW)
         self._scheduler.at(arrives_s, lambda: None if answer.done() else answer.set_result(result))
 
-    async def _execute(self, key: tuple[str, str], method: str, arguments: tuple[Any, ...]) -> Any:
+    def _execute(self, key: tuple[str, str], method: str, arguments: tuple[Any, ...]) -> Any:
         log = self.logs[key]
         self._scheduler.record(repr((method, arguments)).encode())
         if method == "claim" and key[0] == "etcd" and log.expires_s <= self.process.time():
@@ -104,7 +118,9 @@ class Engines:
         if method == "trim":
             self._scheduler.note("engine trimmed")
         try:
-            result = await getattr(log, method)(*arguments)
+            getattr(log, method)(*arguments).send(None)
+        except StopIteration as end:
+            result = end.value
         except (AppendRefused, LogTrimmed) as refusal:
             return refusal
         return result[: self._chance.choice((1, 8, None))] if method == "read" else result

@@ -22,11 +22,11 @@ class Host:
         self.job_s_max = 0.002
         self.wall_offset_s = _FIRST_WALL_S
         self.clock_rate = clock_rate
-        self._uptime_s = self.chance.uniform(10, 10_000)
+        self.first_uptime_s = self.chance.uniform(10, 10_000)
         network.hosts[ip] = self
 
     def monotonic(self) -> float:
-        return self._uptime_s + self.scheduler.now_s * self.clock_rate
+        return self.first_uptime_s + self.scheduler.now_s * self.clock_rate
 
     def wall(self) -> float:
         return self.wall_offset_s + self.scheduler.now_s * self.clock_rate

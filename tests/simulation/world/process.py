@@ -23,12 +23,12 @@ T = TypeVar("T")
 class Callback:
     """Replaces `asyncio.Handle` and `asyncio.TimerHandle`."""
 
+    # No `__init__`: a run creates 30,000 of these, and the call would cost 2 % of its time.
     __slots__ = ("arguments", "context", "function", "when_s")
+    function: Any
+    arguments: tuple[Any, ...]
+    context: Context
     when_s: float
-
-    def __init__(self, function: Any, arguments: tuple[Any, ...], context: Context | None) -> None:
-        self.function, self.arguments = function, arguments
-        self.context = copy_context() if context is None else context
 
     def cancel(self) -> None:
         self.function, self.arguments = None, ()
@@ -133,17 +133,26 @@ class Process(SocketCalls):
                 self.scheduler.runnable.append(self)
 
     def call_soon(self, function: Any, *arguments: Any, context: Context | None = None) -> Callback:
-        self._enqueue(callback := Callback(function, arguments, context))
+        callback = Callback()
+        callback.function, callback.arguments = function, arguments
+        callback.context = copy_context() if context is None else context
+        self._enqueue(callback)
         return callback
 
     def call_later(self, delay_s: float, function: Any, *arguments: Any) -> Callback:
-        callback, scheduler = Callback(function, arguments, None), self.scheduler
-        callback.when_s = self.time() + delay_s
-        scheduler.at(scheduler.now_s + delay_s / self.host.clock_rate, self._enqueue, callback)
-        return callback
+        true_s = self.scheduler.now_s + delay_s / self.host.clock_rate
+        return self._call_at_true_time(true_s, function, arguments)
 
     def call_at(self, when_s: float, function: Any, *arguments: Any) -> Callback:
         return self.call_later(when_s - self.time(), function, *arguments)
+
+    def _call_at_true_time(self, true_s: float, function: Any, arguments: Any) -> Callback:
+        callback, host = Callback(), self.host
+        callback.function, callback.arguments = function, arguments
+        callback.context = copy_context()
+        callback.when_s = host.first_uptime_s + true_s * host.clock_rate
+        self.scheduler.at(true_s, self._enqueue, callback)
+        return callback
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self.loop)
@@ -180,8 +189,7 @@ class Process(SocketCalls):
         begins_s = max(self.scheduler.now_s, self._busy_until_s.get(thread, 0))
         ends_s = begins_s + self.host.chance.random() * self.host.job_s_max
         self._busy_until_s[thread] = ends_s
-        self.scheduler.at(ends_s, self._enqueue, callback := Callback(job, arguments, None))
-        return callback
+        return self._call_at_true_time(ends_s, job, arguments)
 
     def call_soon_threadsafe(self, function: Any, *arguments: Any) -> Callback:
         """Takes time, too: a sync does not cover the writes just before its result arrives."""
