@@ -93,6 +93,31 @@ async def is_set_within(event: asyncio.Event, seconds: float | None) -> bool:
         return False
 
 
+def shielded(work: asyncio.Future[T]) -> asyncio.Future[T]:
+    """Return a future with the outcome of `work`. Cancelling it does not cancel `work`.
+
+    From Python 3.14 on, `asyncio.shield` logs a traceback if the work fails after such a cancel.
+    """
+    if work.done():
+        return work
+    outcome: asyncio.Future[T] = work.get_loop().create_future()
+
+    def pass_on(_: object) -> None:
+        if work.cancelled():
+            outcome.cancel()
+            return
+        error = work.exception()  # marks it as retrieved
+        if outcome.cancelled():
+            return
+        if error is None:
+            outcome.set_result(work.result())
+        else:
+            outcome.set_exception(error)
+
+    work.add_done_callback(pass_on)
+    return outcome
+
+
 async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
     """Wait for `work` and return its result, even if the caller is cancelled meanwhile.
 

@@ -53,6 +53,7 @@ from registry.plugins.fields import answer_error, field_error
 from registry.plugins.login_guard import guard_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_guards import guard_key_service, without_error_text
+from registry.tasks import shielded
 
 #: Time limit for reading one configuration file.
 READ_LIMIT_S = 10.0
@@ -158,7 +159,7 @@ async def _created(creation: Future[Any]) -> Any:
     """Return the object as soon as it exists. Raises the error of its creation."""
     if creation.done():
         return creation.result()
-    return await asyncio.shield(asyncio.wrap_future(creation))
+    return await shielded(asyncio.wrap_future(creation))
 
 
 def guard_check_type(kind: CheckType, record: PluginRecord, hook: str) -> CheckType:

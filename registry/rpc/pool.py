@@ -21,6 +21,7 @@ from registry.rpc.backoff import MAX_S, Backoff
 from registry.rpc.connection import Connection, HandshakeFailed, NoGreeting, dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
+from registry.tasks import shielded
 
 logger = logging.getLogger("registry.rpc")
 
@@ -135,7 +136,7 @@ class Pool:
             peer.dialling = asyncio.get_running_loop().create_future()
             self._tasks.create_task(self._dial(address, peer), name=f"rpc-dial-{address}")
         # Shielded: if one caller is cancelled, the others still need the connection.
-        return await asyncio.shield(peer.dialling)
+        return await shielded(peer.dialling)
 
     def is_connected(self, address: str) -> bool:
         """Whether there is an open connection to `address`."""

@@ -40,7 +40,7 @@ from registry.state.sessions import (
     find_session,
 )
 from registry.state.topics import ALL
-from registry.tasks import is_set_within, task_group
+from registry.tasks import is_set_within, shielded, task_group
 from registry.values.durations import SECOND
 from registry.values.session import Session
 
@@ -109,7 +109,7 @@ class LeaderDuties:
         Returns the future for the caller. The timers are updated even if that one is cancelled.
         """
         applied.add_done_callback(lambda _: self._update_timers(command, applied))
-        return asyncio.shield(applied)
+        return shielded(applied)
 
     def _update_timers(self, command: Command, applied: asyncio.Future[Any]) -> None:
         if applied.cancelled() or applied.exception():

@@ -10,7 +10,7 @@ import pytest
 
 import registry
 from registry.errors import NotLeader, Overloaded, StorageError
-from registry.tasks import task_group, wait_despite_cancellation
+from registry.tasks import shielded, task_group, wait_despite_cancellation
 
 SOURCES = Path(registry.__file__).parent
 
@@ -187,3 +187,16 @@ def test_only_task_group_catches_exception_groups() -> None:
         if catches_group.search(path.read_text())
     ]
     assert found == ["tasks.py"]
+
+
+async def test_shielded_work_fails_only_for_the_callers_that_still_wait(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    work = asyncio.get_running_loop().create_future()
+    given_up, waiting = shielded(work), shielded(work)
+    given_up.cancel()
+    await _turns()
+    work.set_exception(StorageError("late"))
+    with pytest.raises(StorageError, match="late"):
+        await waiting
+    assert not caplog.records

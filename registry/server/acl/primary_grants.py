@@ -26,6 +26,7 @@ from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of
 from registry.state.acl.tables import token_with_secret
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
+from registry.tasks import shielded
 from registry.values.acl import ANONYMOUS_SECRET
 
 logger = logging.getLogger("registry.server.acl")
@@ -101,7 +102,7 @@ class PrimaryGrants:
         is_silent = policy == "extend-cache" and isinstance(self._failure, TimeoutError)
         if kept is not None and (policy == "async-cache" or is_silent):
             return
-        if waits and (problem := await asyncio.shield(self._asked[secret])):
+        if waits and (problem := await shielded(self._asked[secret])):
             raise problem
 
     async def _look_up(self, secret: str) -> None:

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from registry.hooks import LoginRefused
 from registry.server.login.jwt_keys import IssuerKey, keys_of_jwks
+from registry.tasks import shielded
 
 if TYPE_CHECKING:
     import httpx
@@ -58,7 +59,7 @@ class RemoteKeySet:
         if self._fetching is None or (is_due and self._fetching.done()):
             self._fetching = asyncio.wrap_future(_fetchers.submit(self._renew))
         # Shielded, or a client could stop each fetch, and so all logins, by disconnecting.
-        await asyncio.shield(self._fetching)
+        await shielded(self._fetching)
         if keys := self.known():
             return keys
         raise LoginRefused("the JWKSURL gave no usable keys; see the log of the leader")

@@ -19,6 +19,7 @@ from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages, joined
 from registry.state.results import encode_envelope, encode_result
+from registry.tasks import shielded
 
 if TYPE_CHECKING:
     from registry.server.server import Server
@@ -41,7 +42,7 @@ class _OpenDump:
         loop = asyncio.get_running_loop()
         self._reading = loop.run_in_executor(None, next, self._dump.chunks, b"")
         # Shielded, because the thread continues even if the caller is cancelled.
-        return await asyncio.shield(self._reading)
+        return await shielded(self._reading)
 
     def close(self) -> None:
         if self._reading is None or self._reading.done():
