@@ -69,7 +69,7 @@ def _outcomes(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Out
         started: deque[Future[Outcome]] = deque()
         for seed in seeds:
             started.append(pool.submit(simulate, seed, options))
-            if len(started) == 3 * jobs:
+            if len(started) == 5 * jobs:
                 yield started.popleft().result()
         yield from (each.result() for each in started)
 
@@ -82,6 +82,7 @@ def main() -> int:
     began_s = reported_s = time.monotonic()
     seeds = takewhile(lambda _: time.monotonic() - began_s < given.minutes * 60, given.seeds)
     counts: Counter[str] = Counter()
+    failed: dict[str, list[int]] = {}  # seeds by rule
 
     def report() -> None:
         times = f"{counts['virtual seconds']} virtual seconds in {time.monotonic() - began_s:.0f} s"
@@ -94,6 +95,7 @@ def main() -> int:
             print(f"seed {outcome.seed} digest {outcome.digest}")
         if outcome.failure:
             counts["failed"] += 1
+            failed.setdefault(outcome.failure.partition(":")[0], []).append(outcome.seed)
             print(f"seed {outcome.seed} FAILED {outcome.failure}")
             print(f"  replay: {replay_command(outcome.seed, options)}", flush=True)
             if not given.keep_going:
@@ -105,6 +107,8 @@ def main() -> int:
             report()
     if given.counts:
         print("\n".join(f"{count:9} {name}" for name, count in sorted(counts.items())))
+    for rule, numbers in failed.items():
+        print(f"violations of {rule}: seeds", *numbers)
     report()
     if missing := [name for name in given.until or () if not counts[name]]:
         print(f"never happened: {', '.join(missing)}")

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import itertools
 import random
+import traceback
 from collections import Counter, deque
 from collections.abc import Callable
 from heapq import heappop, heappush
@@ -77,5 +78,7 @@ class Scheduler:
                     self.now_s += _ITERATION_S
                     if (busy := busy + 1) > _BUSY_ITERATIONS_MAX:
                         self.fail("endless loop", f"{process.host.name} never waits")
+        except Exception:  # a mistake in the simulator must not end a whole campaign
+            self.fail("exception", traceback.format_exc())
         finally:
             asyncio._set_running_loop(None)
