@@ -19,7 +19,8 @@ from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
-#: The kind, then a name within the kind. Keys of the KV store are bytes.
+#: The kind, then a name within the kind. Keys of the KV store are bytes. Topics are sorted, so
+#: all names of one kind must have the same type.
 Topic = tuple[str | bytes, ...]
 
 #: Touched when any large tree is deleted. Wait for it, but do not publish it.
@@ -112,8 +113,12 @@ class TopicIndex(Generic[T]):
                 self._touch(item)
 
     def _touched(self, topics: frozenset[Topic]) -> dict[Topic, None]:
-        """The stored topics that these published ones touch, each once."""
+        """The stored topics that these published ones touch, each once.
+
+        The order is independent of the hash seed, so that a simulated run can be replayed.
+        """
         found: dict[Topic, None] = {}
+        trees = []
         stored, lengths = self.items, self._prefix_lengths
         for topic in topics:
             if topic in stored:
@@ -123,7 +128,12 @@ class TopicIndex(Generic[T]):
                     if (prefix := ("kv-prefix", topic[1][:length])) in stored:
                         found[prefix] = None
             elif topic[0] == "kv-tree":
-                found.update(dict.fromkeys(self._in_tree(topic[1])))
+                trees.append(topic[1])
+        if len(found) > 1:
+            found = dict.fromkeys(sorted(found))
+        if trees:  # their topics may be too many to sort, and come in the stored order
+            for tree in sorted(trees):
+                found.update(dict.fromkeys(self._in_tree(tree)))
         return found
 
     def _in_tree(self, prefix: str | bytes) -> Iterator[Topic]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import ExitStack
 
 import pytest
@@ -11,6 +12,7 @@ from registry.state.topics import (
     ALL,
     Topic,
     TopicHub,
+    TopicIndex,
     kv_prefix_topic,
     kv_topic,
     kv_tree_topic,
@@ -108,3 +110,17 @@ async def test_5000_waiters_wake_in_one_pass() -> None:
         hub.publish(frozenset({kv_topic(b"hot")}))
         await asyncio.sleep(0)
         assert woken == 5_000
+
+
+@pytest.mark.parametrize("waited", [kv_topic, kv_prefix_topic])
+@pytest.mark.parametrize("published", [kv_topic, kv_tree_topic])
+def test_the_order_of_waking_is_independent_of_hashes(
+    waited: Callable[[bytes], Topic], published: Callable[[bytes], Topic]
+) -> None:
+    keys = [b"%02d" % number for number in range(30)]
+    woken: list[bytes] = []
+    index = TopicIndex[bytes](woken.append)
+    for key in keys:
+        index.add(key, (waited(key),))
+    index.publish(frozenset(map(published, keys)))
+    assert woken == keys
