@@ -13,13 +13,16 @@ T = TypeVar("T")
 #: Most clients that get the shared result per turn of the event loop. Each then does some work.
 ANSWERED_AT_ONCE: Final = 50
 
+#: A future for each waiting client. It gets the answer, or the clients for which it has to read.
+_Places = list[asyncio.Future[Any]]
+
 
 class SharedReads:
     """Lets clients share reads: the first client reads, the others wait for its result."""
 
     def __init__(self) -> None:
         #: Kind of read -> clients that wait for its result. Removed when no more clients may join.
-        self._joined: dict[Hashable, list[asyncio.Future[Any]]] = {}
+        self._joined: dict[Hashable, _Places] = {}
         self._locks: dict[Hashable, asyncio.Lock] = {}
 
     async def wait(self, kind: Hashable, read: Callable[[], Awaitable[T]]) -> T:
@@ -57,12 +60,20 @@ class SharedReads:
 
     async def _share(self, kind: Hashable, read: Callable[[], Awaitable[T]]) -> T:
         loop = asyncio.get_running_loop()
-        while (joined := self._joined.get(kind)) is not None:
-            place: asyncio.Future[asyncio.Future[T] | None] = loop.create_future()
-            joined.append(place)
-            if (shared := await place) is not None:
+        joined: _Places = []
+        while (others := self._joined.get(kind)) is not None:
+            place: asyncio.Future[asyncio.Future[T] | _Places] = loop.create_future()
+            others += (*joined, place)
+            try:
+                shared = await place
+            except asyncio.CancelledError:
+                if not place.cancelled() and isinstance(shared := place.result(), list):
+                    _hand_over(shared)
+                raise
+            if not isinstance(shared, list):
                 return shared.result()
-        joined = self._joined[kind] = []
+            joined = shared
+        self._joined[kind] = joined
         answer: asyncio.Future[T] = loop.create_future()
         try:
             try:
@@ -77,14 +88,22 @@ class SharedReads:
             return answer.result()
         finally:
             self._close(kind, joined)
-            _deliver(joined, None)  # this client was cancelled: one of the others has to read
+            _hand_over(joined)
 
-    def _close(self, kind: Hashable, joined: list[asyncio.Future[Any]]) -> None:
+    def _close(self, kind: Hashable, joined: _Places) -> None:
         if self._joined.get(kind) is joined:
             del self._joined[kind]
 
 
-def _deliver(places: list[asyncio.Future[Any]], answer: asyncio.Future[Any] | None) -> None:
+def _deliver(places: _Places, answer: asyncio.Future[Any]) -> None:
     for place in places:
         if not place.done():
             place.set_result(answer)
+
+
+def _hand_over(places: _Places) -> None:
+    """Wake one client to replace a cancelled reader. The newest is likely to stay the longest."""
+    while places:
+        if not (place := places.pop()).done():
+            place.set_result(places)
+            return

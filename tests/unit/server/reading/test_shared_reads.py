@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from unittest.mock import patch
 
 import pytest
 
@@ -100,3 +101,34 @@ async def test_all_clients_get_the_error_of_a_shared_read() -> None:
     )
     assert [type(each) for each in outcomes] == [NoLeader] * 5
     assert asked == 1
+
+
+@pytest.mark.parametrize("end", [0, -1], ids=["oldest first", "newest first"])
+async def test_a_cancelled_reader_wakes_only_one_client(end: int) -> None:
+    shared, loop = SharedReads(), asyncio.get_running_loop()
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(shared.wait("a", asyncio.Event().wait)) for _ in range(50)]
+        await settle()
+        with patch.object(loop, "create_future", wraps=loop.create_future) as futures:
+            tasks.pop(0).cancel()
+            while tasks:
+                await settle()
+                tasks.pop(end).cancel()
+    assert futures.call_count <= 2 * 50
+
+
+@pytest.mark.parametrize("has_newcomer", [False, True])
+async def test_no_client_is_lost_while_the_reader_changes(has_newcomer: bool) -> None:
+    shared, reads = SharedReads(), Reads()
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(shared.wait("a", reads.read)) for _ in range(5)]
+        await settle()
+        tasks.pop(0).cancel()
+        await asyncio.sleep(0)
+        tasks.pop().cancel()  # it was chosen to read, but has not run yet
+        if has_newcomer:
+            tasks.append(group.create_task(shared.wait("a", reads.read)))
+        await settle()
+        reads.end(2)
+        await settle()
+        assert {task.result() for task in tasks} == {2}
