@@ -108,6 +108,10 @@ class LeaderDuties:
 
         Returns the future for the caller. The timers are updated even if that one is cancelled.
         """
+        if isinstance(command, SessionRenew) and self._leading.is_set():
+            # No expiry may follow this renewal into the log. The state would refuse it by their
+            # timestamps, but not if the wall clock has jumped between the two.
+            self._restart_timer(command.id)
         applied.add_done_callback(lambda _: self._update_timers(command, applied))
         return shielded(applied)
 
@@ -119,12 +123,15 @@ class LeaderDuties:
             if isinstance(result, Session) and result.ttl_ns:
                 self.timers.renew(result.id, result.ttl_ns / SECOND)
         elif isinstance(command, SessionDestroy):
-            if result is False:  # renewed just before it expired: restart its timer
-                session = find_session(self._machine.reader, command.id)
-                if isinstance(session, Session):
-                    self.timers.renew(session.id, session.ttl_ns / SECOND)
+            if result is False:  # renewed just before it expired
+                self._restart_timer(command.id)
             else:
                 self.timers.forget(command.id)
+
+    def _restart_timer(self, session_id: str) -> None:
+        session = find_session(self._machine.reader, session_id)
+        if isinstance(session, Session) and session.ttl_ns:
+            self.timers.renew(session.id, session.ttl_ns / SECOND)
 
     async def run(self) -> None:
         """Do the leader's work whenever this server leads, until cancelled."""

@@ -29,7 +29,7 @@ from registry.state.level import RaiseLevel, has_level
 from registry.state.locks import KvLock
 from registry.state.machine import StateMachine
 from registry.state.operator import SetAutopilot
-from registry.state.sessions import SessionCreate, SessionDestroy
+from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
 from registry.values.members import MemberStatus
@@ -152,6 +152,16 @@ async def test_a_session_gets_its_timer_although_its_request_is_cancelled() -> N
         await asyncio.sleep(0)  # the command is queued now
         assert request.cancel()
         await until(lambda: len(server.duties.timers) == 1)
+
+
+async def test_a_session_is_not_due_while_its_renewal_waits_for_the_commit() -> None:
+    async with one_server() as server:
+        await until(lambda: status(server, "a") == "passing")
+        session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
+        server.duties.timers.end_after(session.id, 0)
+        renewal = server.duties.observe(SessionRenew(id=session.id), asyncio.Future())
+        assert server.duties.timers._take_due() == []
+        renewal.cancel()
 
 
 async def test_restored_sessions_get_new_timers() -> None:
