@@ -81,5 +81,5 @@ class Cluster:
             replies.append(reply := await self.http(self.any_agent(), "GET", path))
             return "" if reply.status in (200, 404) else f"{path}: {reply}"
 
-        await self.within(15, "recovery", error)
+        await self.within(40, "recovery", error)  # an election takes 10 s, and may fail
         return replies[-1]

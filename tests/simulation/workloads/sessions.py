@@ -1,50 +1,121 @@
-"""A session ends, but not before its TTL, and the lock delay holds after its end."""
+"""A session lasts its TTL after each renewal, and then ends. No lock has two holders.
+
+A client relies on its lock until it releases the lock, or until the TTL is over.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
+import math
+from dataclasses import dataclass
 
+from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import Reply
 from simulation.workloads.base import Workload
 
 #: The TTL of 10 s on a fast clock.
 _LIFE_MIN_S = 8.5
 
-#: Twice the TTL on a slow clock, and one more election with a new TTL.
-_LIFE_MAX_S = 40
+#: Twice the TTL on a slow clock, within one term. The leader starts that time a second time if the
+#: wall clock was ahead at the last renewal.
+_LIFE_MAX_S = 46
 
 #: No agent has this node, so no failure of an agent ends its sessions.
 _NODE = json.dumps({"Node": "holder", "Address": "10.9.9.8"})
-_SESSION = json.dumps({"Node": "holder", "TTL": "10s", "LockDelay": "60s", "Checks": []})
+_SESSION = {"Node": "holder", "TTL": "10s", "Checks": []}
+
+
+@dataclass
+class _Life:
+    """A client's knowledge of its session."""
+
+    id: str
+    renewed_s: float  # the start of the last acknowledged renewal, or of the creation
+    missed_s: float = math.inf  # the first answer without the session
+    acquired_s: float = math.inf  # the first answer that granted the lock
+    released_s: float = math.inf  # the start of the first release
+
+    @property
+    def held_until_s(self) -> float:
+        return min(self.released_s, self.renewed_s + _LIFE_MIN_S)
 
 
 class SessionLives(Workload):
-    _has_node = False
+    weight = 2
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._has_node = False
+        self._lives: list[_Life] = []
+
+    @property
+    def _now_s(self) -> float:
+        return self.cluster.scheduler.now_s
+
+    def _term(self) -> int:
+        return leader.driver.term if (leader := self.cluster.leader()) else 0
 
     async def _put(self, path: str, body: str = "") -> Reply:
         return await self.cluster.http(self.cluster.any_agent(), "PUT", f"/v1/{path}", body)
 
-    async def _create(self) -> str:
+    async def _create(self, lock_delay: str = "0s") -> str:
         if not self._has_node:
             self._has_node = (await self._put("catalog/register", _NODE)).status == 200
-        reply = await self._put("session/create", _SESSION)
+        reply = await self._put("session/create", json.dumps(_SESSION | {"LockDelay": lock_delay}))
         return str(reply.json()["ID"]) if reply.status == 200 else ""
 
     async def step(self) -> None:
-        cluster, began_s = self.cluster, self.cluster.scheduler.now_s
-        if not (session := await self._create()):
+        cluster, began_s = self.cluster, self._now_s
+        if not (life := await self._renew_or_create()):
             return
-        await asyncio.sleep(began_s + _LIFE_MIN_S - 0.5 - cluster.scheduler.now_s)
-        path = f"/v1/session/info/{session}?consistent"
-        reply = await cluster.http(cluster.any_agent(), "GET", path)
-        if reply.status == 200 and cluster.scheduler.now_s < began_s + _LIFE_MIN_S:
-            cluster.note("session lives checked")
-            if not reply.json():
-                cluster.fail("session", f"{session} from {began_s} ended before its TTL")
+        if life.acquired_s == math.inf:
+            if await self._acquire("lock", life.id):
+                life.acquired_s = min(life.acquired_s, self._now_s)
+        elif life.released_s == math.inf and self.chance.random() < 0.3:
+            life.released_s = self._now_s
+            await self._put(f"kv/lock?release={life.id}")
+        if self.chance.random() < 0.5:
+            await asyncio.sleep(began_s + _LIFE_MIN_S - 0.5 - self._now_s)
+            path = f"/v1/session/info/{life.id}?consistent"
+            if (reply := await cluster.http(cluster.any_agent(), "GET", path)).status == 200:
+                cluster.note("session lives checked")
+                if not reply.json():
+                    life.missed_s = min(life.missed_s, self._now_s)
+
+    async def _renew_or_create(self) -> _Life | None:
+        began_s = self._now_s
+        life = self.chance.choice([None, *self._lives[-2:]])
+        if life is None or life.missed_s < math.inf:
+            if not (session := await self._create()):
+                return None
+            self._lives.append(life := _Life(session, began_s))
+            return life
+        reply = await self._put(f"session/renew/{life.id}")
+        if reply.status == 200:
+            life.renewed_s = max(life.renewed_s, began_s)
+            self.cluster.note("sessions renewed")
+            return life
+        if reply.status == 404:
+            life.missed_s = min(life.missed_s, self._now_s)
+        return None
+
+    def _verify_lives(self) -> None:
+        for life in self._lives:
+            if life.missed_s < life.renewed_s + _LIFE_MIN_S:
+                self.cluster.fail("session", f"{life} ended before its TTL")
+        holders = [each for each in self._lives if each.acquired_s < each.held_until_s]
+        for first, second in itertools.pairwise(sorted(holders, key=lambda each: each.acquired_s)):
+            self.cluster.note("lock holders compared")
+            if second.acquired_s < first.held_until_s:
+                self.cluster.fail("one holder", f"{first} and {second} hold the lock")
 
     async def verify(self) -> None:
-        await self.cluster.within(_LIFE_MAX_S, "session", self._survivor_error)
+        self._verify_lives()
+        # Waiting costs time, so most runs wait only for old and for unacknowledged sessions.
+        young = {each.id for each in self._lives if each.renewed_s > self._now_s - 20}
+        await self._verify_ends(young if self.chance.random() < 0.75 else set())
         if self.chance.random() < 0.3:
             await self._verify_lock_delay()
         if self.chance.random() < 0.04:
@@ -58,26 +129,33 @@ class SessionLives(Workload):
                 group.create_task(self._create())
         for server in self.cluster.servers:
             server.job_s_max += 0.5
-        await asyncio.sleep(20)
-        await self.cluster.within(_LIFE_MAX_S - 20, "session", self._survivor_error)
+        await self._verify_ends(set())
         for server in self.cluster.servers:
             server.job_s_max -= 0.5
         self.cluster.note("sessions ended together")
 
-    async def _survivor_error(self) -> str:
-        if left := (await self.cluster.read("/v1/session/node/holder")).json():
-            await asyncio.sleep(2)
-        return f"{len(left)} sessions do not end, such as {left[0]}" if left else ""
+    async def _verify_ends(self, ignored: set[str]) -> None:
+        seen_s: dict[tuple[str, int], float] = {}  # by session and term: a new leader starts anew
+        while True:
+            began_s = self._now_s
+            rows = (await self.cluster.read("/v1/session/node/holder")).json()
+            if not (left := [row["ID"] for row in rows if row["ID"] not in ignored]):
+                return
+            term = self._term()
+            for session in left if term else ():
+                if began_s > seen_s.setdefault((session, term), self._now_s) + _LIFE_MAX_S:
+                    self.cluster.fail("session", f"{len(left)} do not end, such as {session}")
+            await asyncio.sleep(2.5)
 
     async def _verify_lock_delay(self) -> None:
         """The delay is measured on the leaders' wall clocks, so it needs a time without jumps."""
-        first, second = await self._create(), await self._create()
-        leader = self.cluster.leader()
-        if first and second and await self._acquire(first):
+        first, second = await self._create("60s"), await self._create()
+        term = self._term()
+        if first and second and await self._acquire("delayed", first):
             await self._put(f"session/destroy/{first}")
-            if await self._acquire(second) and self.cluster.leader() is leader:
+            if await self._acquire("delayed", second) and self._term() == term:
                 self.cluster.fail("lock delay", f"{second} got the lock of {first} at once")
             self.cluster.note("lock delays checked")
 
-    async def _acquire(self, session: str) -> bool:
-        return (await self._put(f"kv/delayed?acquire={session}")).body.strip() == b"true"
+    async def _acquire(self, key: str, session: str) -> bool:
+        return (await self._put(f"kv/{key}?acquire={session}")).body.strip() == b"true"

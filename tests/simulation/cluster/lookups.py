@@ -1,0 +1,31 @@
+"""The DNS client of workloads."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import dns.message
+from dns.rcode import Rcode
+
+from simulation.cluster.cluster import Cluster
+from simulation.world.sockets import Socket
+
+_PORT = 8600
+
+
+async def look_up(cluster: Cluster, service: str, kind: str) -> list[str] | None:
+    """Return the records that any agent has for a service, or None if it fails to answer."""
+    question = dns.message.make_query(f"{service}.service.consul", kind, id=1)
+    with Socket(cluster.tester, socket.SOCK_DGRAM) as sock:
+        sock.bind(("", 0))
+        sock.sendto(question.to_wire(), (cluster.any_agent().ip, _PORT))
+        try:
+            async with asyncio.timeout(10):
+                packet, _ = await sock.take()
+        except TimeoutError:
+            return None
+    reply = dns.message.from_wire(packet)
+    if reply.rcode() not in (Rcode.NOERROR, Rcode.NXDOMAIN):
+        return None
+    return [str(record) for rows in reply.answer for record in rows]
