@@ -64,8 +64,8 @@ class Outcome:
 
 def _server_keys(chance: random.Random, options: Options) -> dict[str, Any]:
     keys: dict[str, Any] = {
-        "log_engine": options.engine or chance.choice(("raft", *ENGINES)),
-        "performance": {"raft_multiplier": chance.choice((1, 2, 3, 5, 5))},
+        "log_engine": options.engine or chance.choice(("raft", "raft", *ENGINES)),
+        "performance": {"raft_multiplier": chance.choices((1, 2, 3, 5), (1, 1, 2, 6))[0]},
         "ports": {"serf_wan": -1},
     }
     if chance.random() < 0.7:
