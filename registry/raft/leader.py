@@ -59,6 +59,7 @@ class Leader:
 
     __slots__ = (
         "_counts_self",
+        "_has_sent_timeout_now",
         "_heartbeat_at",
         "_is_lease_suspended",
         "_proposed",
@@ -83,6 +84,7 @@ class Leader:
         self._heartbeat_at = replica.now
         self._transfer: Transfer | None = None
         self._is_lease_suspended = False
+        self._has_sent_timeout_now = False
         self._removal_round = 0  # after our removal: the round that announces it; 0 = none
         self._proposed: deque[tuple[int, int, int]] = deque()  # (last index, count, bytes)
         self._proposed_count = 0
@@ -287,7 +289,9 @@ class Leader:
             return None
         if replica.is_sealed:
             return None  # a peer may already write in the next segment
-        if not self._voting and self._counts_self:
+        if not self._counts_self:
+            return None  # if only one voter is left, it leads at once after a restart
+        if not self._voting:
             return commit_index  # no other server can win an election
         if (
             replica.now >= self.rounds.lease_until
@@ -347,7 +351,7 @@ class Leader:
             self._flush_commit()
         self._drop_removed_peers()
         if self._transfer is not None and now >= self._transfer.deadline:
-            self._give_up_transfer(self._transfer)
+            self._give_up_transfer()
         # The only voter stays leader: no other server could take over, so stepping down would turn
         # a slow disk into an outage. It acknowledges nothing before its sync anyway.
         if replica.disk_is_stuck and self._voting:
@@ -394,6 +398,9 @@ class Leader:
         It may have restarted with an older state of its disk. Its copies must not count for a
         commit then, and replication must restart at the real end of its log.
         """
+        # The commit index of an unsent heartbeat relies on those acknowledgements.
+        unsent = self._replica.at_once
+        unsent[:] = [m for m in unsent if m.receiver != peer or not isinstance(m, HeartbeatRequest)]
         progress = self.peers.get(peer)
         if progress is not None and progress.connection_lost(self.rounds.current + 1):
             self._begin_round()  # its reply to this round confirms the log
@@ -520,10 +527,10 @@ class Leader:
         self._transfer = Transfer(chosen, deadline)
         self._is_lease_suspended = True
 
-    def _give_up_transfer(self, transfer: Transfer) -> None:
+    def _give_up_transfer(self) -> None:
         self._transfer = None
         # Once a timeout-now has left, it may take effect at any later time in this term (R-48).
-        self._is_lease_suspended = self._is_lease_suspended and transfer.was_sent
+        self._is_lease_suspended = self._is_lease_suspended and self._has_sent_timeout_now
 
     def _continue_transfer(self, transfer: Transfer) -> None:
         replica = self._replica
@@ -543,4 +550,5 @@ class Leader:
         self._send_timeout_now(target)
 
     def _send_timeout_now(self, target: str) -> None:
+        self._has_sent_timeout_now = True
         self._replica.send(TimeoutNow(**self._replica.envelope(target)))

@@ -120,9 +120,8 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
         was_known = self.match > 0
-        if was_known:
-            self.match = self.commit_sent = 0
-            self.since_round = next_round
+        self.match = self.commit_sent = 0
+        self.since_round = next_round  # even the first reply of that process may still arrive
         return was_known
 
     def become_snapshot(self) -> None:

@@ -122,7 +122,7 @@ def test_a_lost_connection_sends_replication_back_to_probing() -> None:
     assert position(p) == (PROBE, 0, 5)
     assert (len(p.inflight), p.since_round) == (0, 3)
     assert not p.connection_lost(next_round=4)
-    assert p.since_round == 3
+    assert p.since_round == 4
 
 
 @pytest.mark.parametrize("state", [PROBE, SNAPSHOT])

@@ -641,6 +641,34 @@ def test_14_the_lease_returns_if_no_timeout_now_was_sent() -> None:
     assert leader.lease_read_index() is not None
 
 
+def test_14_a_second_failed_transfer_does_not_bring_the_lease_back() -> None:
+    """The timeout-now of the first transfer may still arrive, seconds late."""
+    cores = Cores("a", "b", "c")
+    leader = cores.elect("a")
+    cores.run(2)
+    cores.isolate("b")
+    leader.transfer("b")
+    cores.run(T + 2)
+    leader.propose(b"x")
+    leader.transfer("b")
+    cores.run(T + 2)
+    assert cores.leaders == ["a"]
+    assert leader.lease_read_index() is None
+
+
+def test_15_a_removed_leader_has_no_lease() -> None:
+    """The only voter that is left leads at once if it restarts."""
+    cores = Cores("a", "b")
+    leader = cores.elect("a")
+    cores.run(2)
+    _, index = leader.propose_configuration(Remove(id="a", based_on=leader.configuration.index))
+    for _ in ("append", "reply"):
+        cores.handle()
+        cores.deliver()
+    assert (cores.leaders, leader.commit_index) == (["a"], index)
+    assert leader.lease_read_index() is None
+
+
 def test_16_answers_to_earlier_heartbeats_confirm_nothing() -> None:
     cores = Cores("a", "b", "c")
     leader = cores.elect("a")
@@ -1106,6 +1134,30 @@ def test_30_a_shortened_log_counts_only_after_it_is_filled_again() -> None:
     cores.run(3)
     assert leader.commit_index == index
     assert cores.terms("c") == cores.terms("a")
+
+
+def test_30_an_unsent_heartbeat_does_not_reach_the_next_process() -> None:
+    """A step counts its ticks before it learns of the lost connection."""
+    cores = Cores("a", "b", "c")
+    leader = cores.elect("a")
+    cores.run(2)
+    leader.tick(leader.config.heartbeat_ticks)
+    leader.unreachable("b")
+    heartbeats = [m for m in leader.ready().now if isinstance(m, HeartbeatRequest)]
+    assert {m.commit_index for m in heartbeats if m.receiver == "b"} == {0}
+
+
+def test_30_a_late_first_answer_of_an_earlier_process_does_not_count() -> None:
+    cores = Cores("a", "b", "c")
+    leader = cores.elect("a")
+    leader.unreachable("b")
+    cores.handle()
+    cores.deliver()
+    cores.handle()
+    (late,) = cores.drop(lambda m: isinstance(m, AppendReply) and m.sender == "b")
+    leader.unreachable("b")
+    cores.hand_over(late)
+    assert leader.progress["b"].match == 0
 
 
 def test_30_a_learner_is_promoted_only_after_it_has_the_entry_that_adds_it() -> None:
