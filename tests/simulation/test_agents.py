@@ -36,7 +36,7 @@ def test_agents_survive_faults_and_a_run_replays() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rule", "found_as"), [("fencing", "leader completeness"), ("lease-end", "linearizability")]
+    ("rule", "found_as"), [("fencing", "leader completeness"), ("lease-end", "one lease")]
 )
 def test_a_missing_rule_is_noticed(rule: str, found_as: str) -> None:
     options = f"--seconds 10 --servers 3 --engine etcd --faults expired_claim --without {rule}"

@@ -1,11 +1,24 @@
 """Rules that hold whatever the workload is. Each run has all of them."""
 
 from simulation.checks.base import Check
+from simulation.checks.entries import Entries
 from simulation.checks.leaders import Leaders
+from simulation.checks.leases import Leases
 from simulation.checks.logs import Logs
 from simulation.checks.promises import Promises
+from simulation.checks.quorums import Quorums
 from simulation.checks.recovery import Recovery
 from simulation.checks.replicas import Replicas
 from simulation.checks.voters import Voters
 
-CHECKS: list[type[Check]] = [Leaders, Promises, Replicas, Voters, Logs, Recovery]
+CHECKS: list[type[Check]] = [
+    Leaders,
+    Promises,
+    Entries,
+    Quorums,
+    Leases,
+    Replicas,
+    Voters,
+    Logs,
+    Recovery,
+]

@@ -9,6 +9,7 @@ from registry.raft.messages import AnyMessage, Entry
 from registry.raft.ready import RoleChange
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
+from simulation.cluster.consensus import CoreState
 
 
 class Check:
@@ -22,6 +23,12 @@ class Check:
 
     def sent(self, server: Agent, message: AnyMessage) -> None:
         """The server passes this message to its transport."""
+
+    def appended(self, server: Agent, entries: Sequence[Entry], previous_term: int) -> None:
+        """The server has written these entries to its log, after an entry of `previous_term`."""
+
+    def stepped(self, server: Agent, before: CoreState, after: CoreState) -> None:
+        """A step has changed the server's core. A restart or a migration begins a new core."""
 
     def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
         """The server has applied these entries; after a crash, perhaps for the second time."""

@@ -9,13 +9,14 @@ from registry.raft.ready import RaftRole, RoleChange
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
+from simulation.cluster.consensus import is_on_raft
 
 
 class Leaders(Check):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._leaders: dict[int, tuple[str, int]] = {}  # term -> name, last index at the election
-        self._highest = 0, 0  # index and term of the highest applied entry
+        self._highest = 0, 0  # the highest applied index, and a term by which it was committed
 
     def role_changed(self, server: Agent, change: RoleChange) -> None:
         if change.role is not RaftRole.LEADER:
@@ -31,12 +32,14 @@ class Leaders(Check):
 
     def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
         if entries[-1].index > self._highest[0]:
-            self._highest = entries[-1].index, entries[-1].term
+            # Raft may commit an entry terms later, and the leaders in between need not have it.
+            term = server.driver.term if is_on_raft(server.driver) else entries[-1].term
+            self._highest = entries[-1].index, term
             self._validate_complete()
 
     def _validate_complete(self) -> None:
-        index, written_in = self._highest
+        index, committed_in = self._highest
         for term, (name, last_index) in self._leaders.items():
-            if term > written_in and last_index < index:
-                detail = f"{name} began term {term} without entry {index} of term {written_in}"
+            if term > committed_in and last_index < index:
+                detail = f"{name} began term {term} without entry {index} of term {committed_in}"
                 self.cluster.fail("leader completeness", detail)

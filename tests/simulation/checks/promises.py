@@ -23,7 +23,8 @@ class Promises(Check):
 
     def sent(self, server: Agent, message: AnyMessage) -> None:
         if isinstance(message, AppendReply) and message.success:
-            self._validate_stored(server, message.match_index)
+            if not has_synced(server, index := message.match_index):
+                self.cluster.fail("promise", f"{server.name} acknowledges unsynced entry {index}")
         elif isinstance(message, VoteRequest) and not message.pre:
             self._validate_durable(server, HardState(message.term, message.sender))
         elif isinstance(message, VoteReply) and message.granted and not message.pre:
@@ -37,9 +38,10 @@ class Promises(Check):
         if stored != vote and stored.term <= vote.term:
             self.cluster.fail("promise", f"{server.name} sends {vote}, but has stored {stored}")
 
-    def _validate_stored(self, server: Agent, index: int) -> None:
-        durable = server.disk.durable
-        if durable.get(disk._key(index)) is None:
-            base = disk._read(durable, disk._BASE, SnapshotMeta)
-            if index > (base.index if base else 0):
-                self.cluster.fail("promise", f"{server.name} acknowledges unsynced entry {index}")
+
+def has_synced(server: Agent, index: int) -> bool:
+    durable = server.disk.durable
+    if durable.get(disk._key(index)) is not None:
+        return True
+    base = disk._read(durable, disk._BASE, SnapshotMeta)
+    return index <= (base.index if base else 0)

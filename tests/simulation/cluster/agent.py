@@ -22,10 +22,11 @@ from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
-from registry.raft.messages import AnyMessage, Entry
+from registry.raft.messages import AnyMessage, Entry, HardState
 from registry.raft.ready import RoleChange
 from registry.raft.shell.driver import RaftDriver
 from simulation.cluster import plugin
+from simulation.cluster.consensus import core_state
 from simulation.cluster.store import SimulatedStore, StoreDisk
 from simulation.world.files import ROOT
 from simulation.world.host import Host
@@ -62,6 +63,7 @@ class Agent(Host):
     node: AgentNode
     store: SimulatedStore
     driver: RaftDriver
+    _driver_process: Process | None = None
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
         rate = 1 + cluster.chance.uniform(-_DRIFT_MAX, _DRIFT_MAX)
@@ -73,6 +75,11 @@ class Agent(Host):
     @property
     def is_running(self) -> bool:
         return not self.process.is_paused and hasattr(self, "node") and self.node.running.is_set()
+
+    @property
+    def has_consensus(self) -> bool:
+        """Whether `driver` belongs to a process that is alive, though perhaps paused."""
+        return self._driver_process is not None and self._driver_process.is_alive
 
     def start(self) -> None:
         self.has_power = True
@@ -105,7 +112,7 @@ class Agent(Host):
         self.process.kill()
 
     def observe(self, driver: Any) -> None:
-        """Call the checks after these methods. Nothing else knows the driver's private names."""
+        """Call the checks after these methods."""
         self.driver, machine, checks = driver, driver._machine, self.cluster.checks
         apply_now, change_role, install = driver._apply_now, driver._change_role, machine.install
         send = driver._transport.send
@@ -132,6 +139,35 @@ class Agent(Host):
 
         driver._transport.send = sent
         driver._apply_now, driver._change_role, machine.install = applied, role_changed, installed
+        self._observe_core(driver)
+
+    def _observe_core(self, driver: Any) -> None:
+        self._driver_process = process = self.process
+        step, save, checks = driver._step, driver._log.save, self.cluster.checks
+        core, state = driver._core, core_state(driver)
+        last_mark: object = None
+
+        def saved(hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+            save(hard_state, entries)
+            if entries:
+                previous_term = driver._log.term(entries[0].index - 1)
+                for check in checks:
+                    check.appended(self, entries, previous_term)
+
+        def stepped() -> None:
+            nonlocal core, state, last_mark
+            step()
+            new, log = driver._core, driver._core._log
+            # Most steps only handle a heartbeat, and must stay cheap.
+            positions = log.last_index, log.last_term, log.commit_index, log.applied_index
+            mark = new, new._role, new._replica.hard_state, positions
+            if mark != last_mark and process.is_alive:
+                before, state = state, core_state(driver)
+                for check in checks if new is core else ():
+                    check.stepped(self, before, state)
+                core, last_mark = new, mark
+
+        driver._step, driver._log.save = stepped, saved
 
 
 class _ObservedNode(AgentNode):
