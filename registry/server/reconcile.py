@@ -217,11 +217,8 @@ def raft_change(
     server = server_of(member)
     if server is None or server.datacenter != facts.datacenter or server.segment or not server.id:
         return None
-    others = [
-        other
-        for other in servers_of(members, facts.datacenter)
-        if other.name != server.name and not other.status.is_gone
-    ]
+    present = [each for each in servers_of(members, facts.datacenter) if not each.status.is_gone]
+    others = [other for other in present if other.name != server.name]
     has_own_id, has_own_name = server.id == facts.node_id, _is_self(server.name, facts)
     if server.status is MemberStatus.ALIVE:
         # This server always owns its id, even if gossip does not show it as alive yet.
@@ -230,8 +227,9 @@ def raft_change(
         return None
     if has_own_id or has_own_name:
         return None  # a leader does not remove itself because of gossip
-    was_renamed = any(other.id == server.id for other in others)
-    return None if was_renamed else Remove(id=server.id, based_on=configuration.index)
+    # The server may have a new name, or may have returned since `member` was read.
+    is_present = any(each.id == server.id for each in present)
+    return None if is_present else Remove(id=server.id, based_on=configuration.index)
 
 
 def _joining(

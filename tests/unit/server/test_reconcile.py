@@ -516,3 +516,10 @@ def test_reconcile_does_not_promote_learners() -> None:
     configuration = Configuration((server("a", 1), server("b", 2, VotingRole.LEARNER)), 3)
     member = server_member("b", address="10.0.0.2")
     assert raft_change(member, [member], configuration, FACTS) is None
+
+
+def test_a_server_that_returns_during_a_pass_keeps_its_vote() -> None:
+    configuration = Configuration((server("a", 1), server("b", 2)), 3)
+    before, now = (server_member("b", status, address="10.0.0.2") for status in (LEFT, ALIVE))
+    assert isinstance(raft_change(before, [before], configuration, FACTS), Remove)
+    assert raft_change(before, [now], configuration, FACTS) is None
