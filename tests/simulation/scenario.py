@@ -23,6 +23,8 @@ from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES
 from simulation.faults import FAULTS, Fault
 from simulation.faults.drills import DRILLS
+from simulation.faults.members import rolling_upgrade
+from simulation.faults.starts import STARTS, plain_start
 from simulation.workloads import WORKLOADS
 from simulation.world.process import running
 from simulation.world.scheduler import Scheduler
@@ -80,6 +82,8 @@ class Scenario:
         self._chance = chance = scheduler.chance("scenario")
         servers = options.servers or chance.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
         keys = _server_keys(chance, options)
+        if scheduler.chance("autopilot").random() < 0.3:
+            keys["autopilot"] = {"min_quorum": servers}
         self.cluster = cluster = Cluster(scheduler, servers, keys)
         if chance.random() < 0.75:
             for agent in cluster.agents:
@@ -93,11 +97,11 @@ class Scenario:
 
     async def run(self) -> None:
         cluster = self.cluster
-        for agent in cluster.agents:
-            agent.start()
+        await self._choose_start()(cluster)
         await Recovery(cluster).verify()
         async with asyncio.TaskGroup() as group:
             sources = [group.create_task(each(group)) for each in (self._load, self._break)]
+            group.create_task(rolling_upgrade(cluster, self._options.seconds))
             await asyncio.sleep(self._options.seconds)
             for source in sources:
                 source.cancel()
@@ -110,6 +114,11 @@ class Scenario:
         if drills or (not self._options.faults and self._chance.random() < 0.2):
             await self._chance.choice(drills or DRILLS)(cluster)
         self._scheduler.has_ended = True
+
+    def _choose_start(self) -> Fault:
+        if named := self._options.faults:
+            return next((each for each in STARTS if each.__name__ in named), plain_start)
+        return self._chance.choices(list(STARTS), list(STARTS.values()))[0]
 
     async def _load(self, group: asyncio.TaskGroup) -> None:
         stirred, chance = self.cluster.stirred, self._scheduler.chance("load")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 
+from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Entry
 from registry.raft.ready import RoleChange
 from simulation.cluster.agent import Agent
@@ -32,6 +33,15 @@ class Check:
 
     def applied(self, server: Agent, entries: Sequence[Entry]) -> None:
         """The server has applied these entries; after a crash, perhaps for the second time."""
+
+    def submitted(self, leader: Agent, data: bytes) -> None:
+        """The leader proposes this encoded command."""
+
+    def decided(self, leader: Agent, change: ConfigChange | Seal) -> None:
+        """The leader proposes this change. A removal that a caller asked for is not reported."""
+
+    def pruned(self, leader: Agent, server_id: str) -> None:
+        """Autopilot starts to remove this server, directly or with a force-leave."""
 
     def logged(self, host: str, record: logging.LogRecord) -> None:
         """An agent has logged a warning or an error."""

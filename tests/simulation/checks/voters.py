@@ -1,10 +1,13 @@
-"""The voters change one at a time, and never below one."""
+"""The voters change one at a time, and are never fewer than the rules allow (R-63).
+
+`min_quorum` binds only autopilot: an operator, or a server that leaves, may go below it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from registry.raft.membership import decode_configuration, voter_ids
+from registry.raft.membership import ConfigChange, Remove, Seal, decode_configuration, voter_ids
 from registry.raft.messages import Entry, EntryKind
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
@@ -26,3 +29,19 @@ class Voters(Check):
                     self.cluster.fail("voters", f"from {sorted(before)} to {sorted(after)}")
                 if before - after:
                     self.cluster.note("voter removed")
+
+    def decided(self, leader: Agent, change: ConfigChange | Seal) -> None:
+        if isinstance(change, Remove):
+            self._validate_dead(leader, change.id)
+
+    def pruned(self, leader: Agent, server_id: str) -> None:
+        self._validate_dead(leader, server_id)
+        if server_id in (voters := voter_ids(leader.driver.configuration)):
+            self.cluster.note("voter pruned", server_id)
+            # One of two voters is no minority.
+            if len(voters) <= max(2, leader.node.config.autopilot.min_quorum):
+                self.cluster.fail("voters", f"autopilot removes one of only {len(voters)}")
+
+    def _validate_dead(self, leader: Agent, server_id: str) -> None:
+        if server_id in voter_ids(leader.driver.configuration) and leader.sees_alive(server_id):
+            self.cluster.fail("voters", f"{leader.name} removes the live voter {server_id} unasked")

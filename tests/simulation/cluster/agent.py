@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -22,9 +23,15 @@ from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
-from registry.raft.messages import AnyMessage, Entry, HardState
+from registry.raft.membership import ConfigChange, Seal
+from registry.raft.messages import AnyMessage, Entry, EntryKind, HardState
 from registry.raft.ready import RoleChange
 from registry.raft.shell.driver import RaftDriver
+from registry.server.answers import remove_server
+from registry.server.autopilot import Removal
+from registry.server.server import Server
+from registry.state.base import FEATURE_LEVEL
+from registry.values.members import MemberStatus
 from simulation.cluster import plugin
 from simulation.cluster.consensus import core_state
 from simulation.cluster.store import SimulatedStore, StoreDisk
@@ -57,13 +64,15 @@ def _startup(keys: str) -> AgentStartup:
 
 
 class Agent(Host):
-    """`process`, `node`, `store` and `driver` belong to the latest start."""
+    """`process`, `node`, `store`, `server` and `driver` belong to the latest start."""
 
     process: Process
     node: AgentNode
     store: SimulatedStore
+    server: Server
     driver: RaftDriver
     _driver_process: Process | None = None
+    feature_level = FEATURE_LEVEL
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
         rate = 1 + cluster.chance.uniform(-_DRIFT_MAX, _DRIFT_MAX)
@@ -80,6 +89,11 @@ class Agent(Host):
     def has_consensus(self) -> bool:
         """Whether `driver` belongs to a process that is alive, though perhaps paused."""
         return self._driver_process is not None and self._driver_process.is_alive
+
+    def sees_alive(self, server_id: str) -> bool:
+        """Whether this server's gossip lists the other one as alive."""
+        members = self.server.server_members()
+        return any(each.id == server_id and each.status is MemberStatus.ALIVE for each in members)
 
     def start(self) -> None:
         self.has_power = True
@@ -169,6 +183,32 @@ class Agent(Host):
 
         driver._step, driver._log.save = stepped, saved
 
+    def observe_duties(self, server: Any) -> None:
+        """Call the checks before the proposals of a leader."""
+        self.server, self.feature_level = server, server.settings.facts.feature_level
+        driver, autopilot, checks = server.driver, server.duties.autopilot, self.cluster.checks
+        submit, propose, remove = driver.submit, driver.change_configuration, autopilot._remove
+
+        def submitted(data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Any:
+            if driver.is_leader and kind is EntryKind.COMMAND:
+                for check in checks:
+                    check.submitted(self, data)
+            return submit(data, kind)
+
+        def decided(change: ConfigChange | Seal) -> Any:
+            is_asked = sys._getframe(1).f_code is remove_server.__code__
+            if driver.is_leader and change.based_on == driver.configuration.index and not is_asked:
+                for check in checks:
+                    check.decided(self, change)
+            return propose(change)
+
+        def pruned(removal: Removal) -> Any:
+            for check in checks:
+                check.pruned(self, removal.server.id)
+            return remove(removal)
+
+        driver.submit, driver.change_configuration, autopilot._remove = submitted, decided, pruned
+
 
 class _ObservedNode(AgentNode):
     agent: Agent
@@ -176,4 +216,5 @@ class _ObservedNode(AgentNode):
     def _role(self) -> AgentRole:
         if isinstance(role := super()._role(), ServerRole):
             self.agent.observe(role.server.driver)
+            self.agent.observe_duties(role.server)
         return role

@@ -44,6 +44,8 @@ class Cluster:
             for number, ip in enumerate(ips, 1)
         ]
         self.clients = [Agent(self, "c1", "10.0.1.1", joining)]
+        #: Further servers, running or gone for good. See `faults/guests.py`.
+        self.guests: list[Agent] = []
 
     @property
     def agents(self) -> list[Agent]:

@@ -7,7 +7,7 @@ import asyncio
 from simulation.checks.recovery import Recovery
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
-from simulation.faults import links, operators, processes
+from simulation.faults import forgeries, links, operators, processes
 
 
 async def _put(cluster: Cluster, path: str, body: str | bytes = "") -> None:
@@ -66,4 +66,4 @@ async def restore(cluster: Cluster) -> None:
     cluster.note("restore checked")
 
 
-DRILLS = (missed_seal, restore)
+DRILLS = (forgeries.forged_gossip, missed_seal, restore)

@@ -13,13 +13,14 @@ CUT = LinkFault(loss=1)
 
 
 def links_of(cluster: Cluster, agent: Agent) -> list[tuple[Agent, Agent]]:
-    return [link for link in itertools.permutations(cluster.agents, 2) if agent in link]
+    pairs = itertools.permutations(cluster.agents + cluster.guests, 2)
+    return [link for link in pairs if agent in link]
 
 
 async def partition(cluster: Cluster) -> None:
     agent, other = cluster.victim(), cluster.any_agent()
     links, side = links_of(cluster, agent), (agent, other)
-    pairs = itertools.permutations(cluster.agents, 2)
+    pairs = itertools.permutations(cluster.agents + cluster.guests, 2)
     shapes = {
         "isolated": links,
         "mute": [link for link in links if link[0] is agent],

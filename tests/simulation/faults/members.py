@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+
+from registry.state.base import FEATURE_LEVEL
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.faults.processes import stop_and_start
@@ -16,6 +19,18 @@ async def rolling_restart(cluster: Cluster) -> None:
     for server in list(cluster.servers):
         await stop_and_start(cluster, server)
         await cluster.linger()
+
+
+async def rolling_upgrade(cluster: Cluster, span_s: float) -> None:
+    """Restart each server that has a `feature_level_max` without it, within about this time."""
+    old = [each for each in cluster.servers if "feature_level_max" in each.keys]
+    for server in cluster.chance.sample(old, len(old)):
+        await asyncio.sleep(cluster.chance.uniform(0, span_s / len(old)))
+        del server.keys["feature_level_max"]
+        while server.feature_level < FEATURE_LEVEL:
+            await stop_and_start(cluster, server)
+            await asyncio.sleep(0.5)
+        cluster.note("upgraded", server.name)
 
 
 async def leave(cluster: Cluster) -> None:

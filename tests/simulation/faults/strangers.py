@@ -7,6 +7,7 @@ import socket
 from contextlib import closing, suppress
 
 from registry.errors import RegistryError
+from registry.membership.addresses import format_address
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
 from registry.server.rpc.raft_transport import encode_message
 from simulation.cluster.cluster import Cluster
@@ -20,13 +21,18 @@ _SERVER, _GOSSIP, _HTTP, _DNS = 8300, 8301, 8500, 8600
 
 async def impostor(cluster: Cluster) -> None:
     """Greet each server in the name of another one, and send forged Raft messages."""
+    with Socket(cluster.tester, socket.SOCK_STREAM) as trap:
+        trap.bind(("", 0))
+        await _greet_servers(cluster, format_address(trap.getsockname()))
+        if trap.waiting:
+            cluster.fail("stranger", f"{trap.waiting[0][1]} dials an address from a greeting")
+
+
+async def _greet_servers(cluster: Cluster, own_address: str) -> None:
     choice, servers = cluster.chance.choice, [each for each in cluster.servers if each.is_running]
     for server in servers:
         other = choice(servers)
-        sender, address = (
-            other.driver.server_id,
-            f"{choice((other, cluster.tester.host)).ip}:{_SERVER}",
-        )
+        sender, address = other.driver.server_id, choice((f"{other.ip}:{_SERVER}", own_address))
         stream = Stream(Side.DIALLER, Hello("dc1", other.name, sender, address))
         envelope = {
             "sender": sender,

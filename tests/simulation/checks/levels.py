@@ -1,0 +1,51 @@
+"""A leader proposes nothing above the feature level of a server in its configuration.
+
+An old server that is added later still gets the earlier entries: the level never falls.
+"""
+
+from __future__ import annotations
+
+from registry.raft.membership import ConfigChange, Seal, find_server
+from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL
+from registry.state.level import RaiseLevel
+from registry.state.machine import decode_command
+from registry.values.members import MemberStatus
+from simulation.checks.base import Check
+from simulation.cluster.agent import Agent
+
+
+class Levels(Check):
+    def submitted(self, leader: Agent, data: bytes) -> None:
+        if old := self._old_peers(leader):
+            command = decode_command(data)
+            level = command.to if isinstance(command, RaiseLevel) else command.level
+            self._validate(old, level, command)
+
+    def decided(self, leader: Agent, change: ConfigChange | Seal) -> None:
+        if isinstance(change, Seal):
+            self._validate(self._old_peers(leader), SEGMENTS_LEVEL, change)
+
+    def _old_peers(self, leader: Agent) -> list[Agent]:
+        old = (each for each in self.cluster.servers if each.feature_level < FEATURE_LEVEL)
+        configuration = leader.driver.configuration
+        return [each for each in old if find_server(configuration, each.driver.server_id)]
+
+    def _validate(self, servers: list[Agent], level: int, proposal: object) -> None:
+        for server in servers:
+            self.cluster.scheduler.counts["levels compared"] += 1
+            if server.feature_level < level:
+                detail = f"{server.name} has level {server.feature_level}, and gets {proposal}"
+                self.cluster.fail("feature level", detail)
+
+    async def verify(self) -> None:
+        """New tags may need a direct exchange, and a member makes a random one every 30 s."""
+        await self.cluster.within(600, "feature level", self._old_tags_error)
+
+    async def _old_tags_error(self) -> str:
+        names = {each.name for each in self.cluster.servers}
+        for server in self.cluster.servers:
+            for member in server.server.server_members():
+                is_live = member.name in names and member.status is MemberStatus.ALIVE
+                if is_live and member.feature_level < FEATURE_LEVEL:
+                    return f"{server.name} does not know that {member.name} was upgraded"
+        return ""
