@@ -39,6 +39,10 @@ MOVE_LIMIT_S = 5.0
 #: Longer than a call to an engine, so that the other server can report its own reason.
 _ANSWER_LIMIT_S = 8.0
 
+_TOO_OLD = (
+    "feature level {} has no log engines, so upgrade it first, or remove its feature_level_max"
+)
+
 
 class Migrations:
     """One server's part in migrations, as the leader or as a follower."""
@@ -104,9 +108,8 @@ class Migrations:
     def _old_servers(self) -> dict[str, str]:
         """A server with `feature_level_max` would accept the seal, and lose its way back."""
         ids = {each.id for each in self._driver.configuration.servers}
-        remedy = "upgrade it first, or remove its feature_level_max"
         return {
-            each.name: f"feature level {each.feature_level} has no log engines, so {remedy}"
+            each.name: _TOO_OLD.format(each.feature_level)
             for each in self._server.known_servers()
             if each.id in ids and each.feature_level < SEGMENTS_LEVEL
         }
@@ -155,6 +158,10 @@ class Migrations:
         question = SealCall(call.seal, only_confirm=True)
         if call.only_confirm or not leader or await self._call_error(leader, question):
             raise PermissionDenied("its leader has not confirmed this migration")
+        # The leader's gossip may not list this server yet.
+        level = self._server.settings.facts.feature_level
+        if call.seal.engine and level < SEGMENTS_LEVEL:
+            raise Rejected(_TOO_OLD.format(level))
         await self._driver.validate_seal(call.seal)
 
     async def _wait_for_leader(self, segment: Segment) -> None:

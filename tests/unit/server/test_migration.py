@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 
+import msgspec
 import pytest
 
 from registry.acl.rights import NO_RIGHTS
@@ -64,6 +66,15 @@ async def test_all_servers_must_keep_up(
     ):
         await leader.server.ask(MigrateCall(hop=1, to="one"))
     assert not cluster.engines["one"].logs
+
+
+async def test_an_old_server_refuses_even_if_gossip_lacks_its_level(cluster: LocalCluster) -> None:
+    old = (await cluster.follower()).server
+    facts = replace(old.settings.facts, feature_level=4)
+    old.settings = msgspec.structs.replace(old.settings, facts=facts)
+    with pytest.raises(Rejected, match="feature level 4 has no log engines"):
+        await old.ask(MigrateCall(to="one"))
+    assert await engines_of(cluster) == {"raft"}
 
 
 async def test_one_migration_at_a_time(cluster: LocalCluster) -> None:
