@@ -6,7 +6,6 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 RUN_ARGS ?= -dev -ui -enable-script-checks -config-dir=config.d
 PYTEST_ARGS ?= -n 3 --dist loadfile --no-loadscope-reorder
-CAMPAIGN_RUNS ?= 20000
 RANDOM_RUNS ?= 20
 ENGINES ?= postgres etcd
 ENGINE_ROUNDS ?= 30
@@ -28,7 +27,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 .DEFAULT_GOAL := help
 .PHONY: help run test test-lowest constraints check lint types layers format clean \
 	ui ui-types ui-fresh \
-	campaign simulate mutations crash-campaign catch-up-campaign conformance-campaign failover-campaign \
+	simulate mutations crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	simulation-campaign membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
 	lost-disk-campaign address-campaign loop-campaign restore-campaign stranger-campaign \
 	engine-campaign engine-conformance-campaign soak-campaign fault-campaign upgrade-campaign \
@@ -122,9 +121,6 @@ format: $(VENV)/.test  ## rewrite the sources in the house style
 
 bench: $(VENV)/.run  ## speed and growth, with a picture in build/bench; VS=consul measures yours, too
 	PYTHONPATH=tests $(BIN)/python -m support.bench $(if $(VS),--vs '$(VS)') $(BENCH_ARGS)
-
-campaign: $(VENV)/.test  ## a long run of the consensus simulation (CAMPAIGN_RUNS=20000)
-	PYTHONPATH=tests $(BIN)/python -m support.campaign --runs $(CAMPAIGN_RUNS)
 
 simulate: $(VENV)/.test  ## whole agents under faults, on a virtual clock (SEEDS=0- MINUTES=10 SIMULATE_ARGS=--help)
 	PYTHONPATH=tests $(BIN)/python -m simulation --seeds $(or $(SEEDS),0-) --minutes $(or $(MINUTES),10) \

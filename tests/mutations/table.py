@@ -49,7 +49,7 @@ class Rule(NamedTuple):
     catcher: Seed | str  # a text is the id of a test below tests/unit
 
 
-CORE_RULES = {
+RULES = {
     "S-2": Rule(
         "the vote is forgotten on becoming a follower within a term",
         [(RaftCore._become_follower, "if term > self.term:", "if True:")],
@@ -280,9 +280,6 @@ CORE_RULES = {
         ],
         _REGRESSION + "test_24_an_old_snapshot_changes_nothing[with]",
     ),
-}
-
-RULES = CORE_RULES | {
     "fencing": Rule(
         "the engine takes appends of an old epoch",
         [(LogInMemory.append, _APPEND_RULE, "first != self.end + 1")],
