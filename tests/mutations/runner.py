@@ -1,4 +1,4 @@
-"""Remove each rule, and print the test or the seed that notices it."""
+"""Remove each rule from a copy of the source, and print the test or the seed that notices it."""
 
 import argparse
 import inspect
@@ -10,9 +10,9 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from mutations.edits import ROOT, copy_without, file_of
 from mutations.table import RULES, Rule, Seed
 
-ROOT = Path(__file__).parents[2]
 #: These errors show a mistake in the replacement, not the loss of the rule.
 _BROKEN_EDIT = re.compile(
     r"\b(Name|UnboundLocal|Import|ModuleNotFound|Syntax|Attribute|Type)Error|cannot leave out"
@@ -29,16 +29,20 @@ def place(rule: Rule) -> str:
     lines, first = inspect.getsourcelines(function)
     before = textwrap.dedent("".join(lines)).partition(snippet)[0]
     line = first + before.count("\n")
-    return f"{os.path.relpath(inspect.getfile(function), ROOT)}:{line}"
+    return f"{file_of(function)}:{line}"
 
 
-def _run(*words: str, without: str = "") -> tuple[int, str]:
-    variables = {"PYTHONPATH": "tests", "PYTHONHASHSEED": "0", "REGISTRY_WITHOUT": without}
-    command = [sys.executable, "-m", *words]
+def run_in(root: Path, *words: str) -> tuple[int, str]:
+    """Return the status and the output of `python -m WORDS` with the source in `root`."""
+    variables = {"PYTHONPATH": f"{root}{os.pathsep}{root / 'tests'}", "PYTHONHASHSEED": "0"}
+    command = [sys.executable, "-m", "mutations.launcher", *words]
     ended = subprocess.run(
-        command, cwd=ROOT, env=os.environ | variables, capture_output=True, text=True
+        command, cwd=root, env=os.environ | variables, capture_output=True, text=True
     )
-    return ended.returncode, ended.stdout + ended.stderr
+    output = ended.stdout + ended.stderr
+    if f"imported {root / 'registry' / '__init__.py'}" not in output:
+        raise NotCaughtError(f"the run did not import the package in {root}:\n{output}")
+    return ended.returncode, output
 
 
 def violation(status: int, output: str, pattern: str) -> re.Match[str]:
@@ -51,21 +55,21 @@ def violation(status: int, output: str, pattern: str) -> re.Match[str]:
     return found
 
 
-def _by_test(name: str, test: str) -> str:
-    command = ["pytest", "-qx", "-rf", "--tb=short", "-pno:cacheprovider", "-pmutations.plugin"]
-    violation(*_run(*command, f"tests/unit/{test}", without=name), "^FAILED ")
-    if _run(*command, f"tests/unit/{test}")[0]:
+def _by_test(copy: Path, test: str) -> str:
+    command = ["pytest", "-qx", "-rf", "--tb=short", "-pno:cacheprovider", f"tests/unit/{test}"]
+    violation(*run_in(copy, *command), "^FAILED ")
+    if run_in(ROOT, *command)[0]:
         raise NotCaughtError(f"{test} fails with the rule, too")
     return test
 
 
-def _by_seed(name: str, seed: Seed) -> str:
+def _by_seed(copy: Path, seed: Seed) -> str:
     command = ["simulation", "--jobs", "1", *seed.options.split(), "--seeds"]
-    status, output = _run(*command, str(seed.number), "--without", name)
+    status, output = run_in(copy, *command, str(seed.number))
     if status == 0:
-        status, output = _run(*command, "0-1999", "--without", name)
+        status, output = run_in(copy, *command, "0-1999")
     number, check = violation(status, output, r"^seed (\d+) FAILED ([^:\n]+)").groups()
-    if _run(*command, number)[0]:
+    if run_in(ROOT, *command, number)[0]:
         raise NotCaughtError(f"seed {number} {seed.options} fails with the rule, too")
     return f"seed {number} {seed.options} ({check})"
 
@@ -73,8 +77,9 @@ def _by_seed(name: str, seed: Seed) -> str:
 def _judge(name: str) -> tuple[bool, str]:
     by = RULES[name].catcher
     try:
-        return True, _by_seed(name, by) if isinstance(by, Seed) else _by_test(name, by)
-    except NotCaughtError as error:
+        with copy_without(name) as copy:
+            return True, _by_seed(copy, by) if isinstance(by, Seed) else _by_test(copy, by)
+    except (NotCaughtError, LookupError) as error:
         return False, f"NOT CAUGHT: {error}"
 
 

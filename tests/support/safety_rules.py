@@ -1,4 +1,4 @@
-"""Leave out the rules of `mutations/table.py`.
+"""Leave out the rules of `mutations/table.py` within this process.
 
 A safety test proves something only if it fails without its rule (consensus.md, section 15). The
 core has no switches for that. `without("R-31")` takes the source text of the functions that enforce
@@ -7,14 +7,12 @@ the rule, changes it as `RULES` says, and lets all cores of this process run the
 
 from __future__ import annotations
 
-import inspect
-import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import CodeType
 from typing import Any
 
-from mutations.table import RULES
+from mutations.edits import edited_functions
 
 
 @contextmanager
@@ -23,16 +21,7 @@ def without(*rules: str) -> Iterator[None]:
 
     Raises `LookupError` if an edit does not fit the source of the core any more.
     """
-    sources: dict[Any, str] = {}
-    for rule in rules:
-        for function, snippet, replacement in RULES[rule].edits:
-            source = sources.get(function) or textwrap.dedent(inspect.getsource(function))
-            if (count := source.count(snippet)) != 1:
-                raise LookupError(
-                    f"cannot leave out {rule}: {function.__qualname__} must contain the text "
-                    f"{snippet!r} once, not {count} times; adapt the rule's entry in RULES"
-                )
-            sources[function] = source.replace(snippet, replacement)
+    sources = edited_functions(*rules)
     changed = {function: _compile(function, source) for function, source in sources.items()}
     original = {function: function.__code__ for function in changed}
     _run(changed)

@@ -1,10 +1,13 @@
-"""Leaving out safety rules (`support.safety_rules`)."""
+"""Leaving out safety rules in this process (`support.safety_rules`) and in a copy."""
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
-from mutations.runner import ROOT, NotCaughtError, violation
+from mutations.edits import ROOT, copy_without, edited_files
+from mutations.runner import NotCaughtError, run_in, violation
 from mutations.table import RULES, Rule
 from registry.raft.core import RaftCore
 from support.safety_rules import without
@@ -27,6 +30,28 @@ def test_an_edit_that_does_not_fit_is_reported(
     monkeypatch.setitem(RULES, "R-0", Rule("nothing", [edit], ""))
     with pytest.raises(LookupError, match=f"leave out R-0: .* not {count} times"), without("R-0"):
         pass
+
+
+def test_several_edits_of_one_file_change_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    edits = [
+        (RaftCore.tick, "for _ in range(n):", "n += 1\n    for _ in range(n):"),
+        (RaftCore._become_leader, "votes-won", "won"),
+    ]
+    monkeypatch.setitem(RULES, "R-0", Rule("nothing", edits, ""))
+    path = Path("registry/raft/core.py")
+    text = (ROOT / path).read_text().replace('"votes-won"', '"won"')
+    text = text.replace("for _ in range(n):", "n += 1\n        for _ in range(n):")
+    assert edited_files("R-0") == {path: text}
+
+
+def test_a_run_imports_the_edited_copy_or_is_rejected() -> None:
+    show = "inspect", "registry.raft.replica:Replica.truncate"
+    with copy_without("R-40") as copy:
+        assert "if False:" in run_in(copy, *show)[1]
+        (copy / "registry").rename(copy / "hidden")
+        with pytest.raises(NotCaughtError, match="did not import the package"):
+            run_in(copy, *show)
+    assert "if False:" not in (ROOT / "registry/raft/replica.py").read_text()
 
 
 def test_each_named_test_exists() -> None:
