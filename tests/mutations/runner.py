@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from mutations.edits import ROOT, copy_without, file_of
-from mutations.table import RULES, Rule, Seed
+from mutations.rule import Rule, Seed
+from mutations.table import RULES
 
 #: These errors show a mistake in the replacement, not the loss of the rule.
 _BROKEN_EDIT = re.compile(

@@ -1,7 +1,7 @@
 """Each rule, the edits that remove it, and what notices that. `make mutations` tries them."""
 
-from typing import Any, NamedTuple
-
+from mutations.rule import Rule, Seed
+from mutations.state_rules import STATE_RULES
 from registry.agent import identity
 from registry.agent.gossip.joining import retry_pauses
 from registry.agent.node import AgentNode
@@ -33,23 +33,7 @@ _APPEND_RULE = "(epoch, first) != (self.epoch, self.end + 1)"
 _REGRESSION = "raft/test_regressions.py::"
 
 
-class Seed(NamedTuple):
-    """A run of the simulator. If it passes, the first 2,000 seeds are tried with its options."""
-
-    number: int
-    options: str
-
-
-class Rule(NamedTuple):
-    """What goes wrong without the rule, and the edits that leave it out: a function, a snippet that
-    occurs in its source exactly once, and the replacement."""
-
-    damage: str
-    edits: list[tuple[Any, str, str]]
-    catcher: Seed | str  # a text is the id of a test below tests/unit
-
-
-RULES = {
+RULES = STATE_RULES | {
     "S-2": Rule(
         "the vote is forgotten on becoming a follower within a term",
         [(RaftCore._become_follower, "if term > self.term:", "if True:")],

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from mutations.edits import ROOT, copy_without, edited_files
+from mutations.rule import Rule
 from mutations.runner import NotCaughtError, run_in, violation
-from mutations.table import RULES, Rule
+from mutations.table import RULES
 from registry.raft.core import RaftCore
 from support.safety_rules import without
 

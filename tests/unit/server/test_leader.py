@@ -24,10 +24,10 @@ from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
-from registry.state.kv import KvGet, KvSet, is_release_due
+from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
 from registry.state.level import RaiseLevel, has_level
 from registry.state.locks import KvLock
-from registry.state.machine import StateMachine
+from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import SetAutopilot
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.storage.memory import MemoryStore
@@ -162,6 +162,24 @@ async def test_a_session_is_not_due_while_its_renewal_waits_for_the_commit() -> 
         renewal = server.duties.observe(SessionRenew(id=session.id), asyncio.Future())
         assert server.duties.timers._take_due() == []
         renewal.cancel()
+
+
+async def test_a_session_keeps_a_timer_if_its_expiry_is_refused() -> None:
+    async with one_server() as server:
+        await until(lambda: status(server, "a") == "passing")
+        session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
+        server.duties.timers.forget(session.id)
+        assert await server.duties.timers.destroy(session.id) is False
+        assert len(server.duties.timers) == 1
+
+
+async def test_a_leader_removes_expired_tombstones() -> None:
+    store = MemoryStore()
+    async with running(make_server(store)) as server:
+        await server.write(KvSet(key=b"a"))
+        await server.driver.submit(encode_command(KvDelete(key=b"a", now_ms=1)))
+    async with running(server_on(store)):
+        await until(lambda: next_reap_ms(store) is None)
 
 
 async def test_restored_sessions_get_new_timers() -> None:

@@ -158,6 +158,19 @@ async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
     assert {entry.value for _, entry in read.result().value} == {b"new"}
 
 
+async def test_a_change_during_a_long_read_wakes_it() -> None:
+    replica = Replica()
+    replica.apply_all([KvSet(key=b"%d" % number) for number in range(ROWS)])
+    reads = Reads(replica.machine, AlwaysLeader(replica.machine), hold_timeout_s=1.0)
+    options = ReadOptions(min_index=replica.machine.index, wait_ms=600_000)
+    with every_read_is_long():
+        async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+            read = group.create_task(reads.read(KvKeys(), options))
+            await asyncio.sleep(0)
+            replica.apply(KvSet(key=b"new"))
+    assert b"new" in read.result().value
+
+
 def pages_of(count: int) -> Pages:
     return Pages(KvKeys, encode_pages(b"%0100d" % number for number in range(count)))
 

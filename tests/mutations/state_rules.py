@@ -1,0 +1,108 @@
+"""Rules of the replicated state, of reads, and of the leader's duties."""
+
+from mutations.rule import Rule, Seed
+from registry.dns.records import is_critical
+from registry.server.expiry import SessionTimers
+from registry.server.leader import LeaderDuties
+from registry.server.reading.reads import Reads
+from registry.server.rpc.forwarding import Forwarding
+from registry.state import kv, locks, sessions
+from registry.state.catalog.commands import set_check
+from registry.state.catalog.lookup import instances_index
+from registry.state.catalog.queries import NodeServices
+from registry.state.mesh import entries
+from registry.state.txn import Txn
+
+_CALM = "--servers 1 --engine raft --faults transfer"
+_LEADER = "server/test_leader.py::"
+
+STATE_RULES = {
+    "node-gone": Rule(
+        "the watchers of a node sleep on when it is deregistered",
+        [(NodeServices.run, "return index, None", "return 0, None")],
+        Seed(0, f"--seconds 1 {_CALM}"),
+    ),
+    "node-by-id": Rule(
+        "the watchers of an id prefix wait for a node of that name",
+        [(NodeServices.topics, " and len(self.node) < 2", "")],
+        Seed(0, f"--seconds 1 {_CALM}"),
+    ),
+    "proxy-gone": Rule(
+        "a connect read has only the index of the remaining proxies",
+        [(instances_index, "if connect:", "if False:")],
+        Seed(0, f"--seconds 1 {_CALM}"),
+    ),
+    "gateway-gone": Rule(
+        "an ingress read has only the index of the remaining gateways",
+        [(entries._health_by_entries, "[max_index(", "[0 if found else max_index(")],
+        Seed(0, f"--seconds 1 {_CALM}"),
+    ),
+    "dns-health": Rule(
+        "DNS returns instances that are critical in the catalog",
+        [(is_critical, "check.status == CRITICAL", "False")],
+        Seed(0, f"--seconds 20 {_CALM}"),
+    ),
+    "renewal": Rule(
+        "a renewal is acknowledged, but does not prolong the session",
+        [
+            (SessionTimers.renew, "self.end", "session_id in self._deadlines or self.end"),
+            (sessions.SessionRenew.apply, "_note_renewal(tx, session)", "pass"),
+        ],
+        Seed(0, f"--seconds 120 {_CALM}"),
+    ),
+    "one-holder": Rule(
+        "a session takes a lock from its holder",
+        [(locks.lock_key, "holder != session_id", "False")],
+        Seed(0, f"--seconds 30 {_CALM}"),
+    ),
+    "wait-first-long": Rule(
+        "a blocking read misses the changes that come while its long query runs",
+        [(Reads.read, "has_slept = True", "has_slept = True; waiter.event.clear()")],
+        "server/reading/test_long_reads.py::test_a_change_during_a_long_read_wakes_it",
+    ),
+    "tombstone": Rule(
+        "deleting a key does not raise the index of a listing",
+        [(kv._delete_entry, "_put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, key)", "pass")],
+        "state/test_kv.py::TestIndexOfAListing::test_rises_when_an_entry_is_deleted",
+    ),
+    "txn-undo": Rule(
+        "a failed transaction keeps its other changes",
+        [(Txn.apply, "tx.undo()", "pass")],
+        "state/test_txn.py::test_one_failure_undoes_all",
+    ),
+    "session-check": Rule(
+        "a session survives its critical check",
+        [(set_check, "if check.status == CRITICAL:", "if False:")],
+        "state/test_sessions.py::test_events_that_end_a_session",
+    ),
+    "pending-release": Rule(
+        "commands see the locks of an ended session while they are released in pieces",
+        [(kv.entry_to_change, "if release is None:", "if True:")],
+        "state/test_releases.py::test_results_are_the_same_while_locks_are_being_released",
+    ),
+    "pending-renewal": Rule(
+        "an expiry follows an uncommitted renewal into the log",
+        [(LeaderDuties.observe, "self._restart_timer(command.id)", "pass")],
+        _LEADER + "test_a_session_is_not_due_while_its_renewal_waits_for_the_commit",
+    ),
+    "refused-expiry": Rule(
+        "a session has no timer after the state has refused its expiry",
+        [(LeaderDuties._update_timers, "if result is False:", "if False:")],
+        _LEADER + "test_a_session_keeps_a_timer_if_its_expiry_is_refused",
+    ),
+    "restored-timers": Rule(
+        "restored sessions never expire",
+        [(LeaderDuties._keep_timers, "(ALL,)", "()")],
+        _LEADER + "test_restored_sessions_get_new_timers",
+    ),
+    "reaping": Rule(
+        "the leader never removes tombstones",
+        [(LeaderDuties._reap, "due_ms <= now_ms", "False")],
+        _LEADER + "test_a_leader_removes_expired_tombstones",
+    ),
+    "forward-once": Rule(
+        "a follower repeats a write whose answer was lost",
+        [(Forwarding.to_leader, "if not call.repeatable:", "if False:")],
+        "server/rpc/test_forwarding.py::test_a_write_with_a_lost_answer_is_not_repeated",
+    ),
+}
