@@ -16,6 +16,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from registry.background import in_background
+from registry.errors import ServerTooOld
 from registry.state.backup.dump import BadDump
 from registry.state.backup.old_commands import FinishRestore, StageRestore
 from registry.state.backup.restore import (
@@ -96,5 +97,9 @@ async def drop_abandoned(machine: StateMachine, propose: WriteCommand) -> None:
             elif (left_s := progress.at_ms / 1000 + ABANDONED_S - time.time()) > 0:
                 await is_set_within(changed.event, left_s)
             else:
-                logger.warning("dropped a restore that was not finished")
-                await propose(DropRestore(digest=progress.digest))
+                try:
+                    await propose(DropRestore(digest=progress.digest))
+                    logger.warning("dropped a restore that was not finished")
+                except ServerTooOld:
+                    # The error would restart all duties of the leader, and with them all timers.
+                    await is_set_within(changed.event, ABANDONED_S)
