@@ -46,6 +46,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=int, help="virtual time with faults; default: 60")
     add("--servers", type=int, choices=range(1, 8))
     add("--engine", choices=("raft", *ENGINES), help="where the cluster starts")
+    add("--restores", choices=("yes", "no"), help="restore snapshots under load")
     add("--faults", nargs="+", choices=faults, metavar="FAULT", help="only these: %(choices)s")
     add("--without", nargs="+", choices=RULES, metavar="RULE", help="remove: %(choices)s")
     add("--logs", nargs="?", const="info", choices=("debug", "info", "warning"), help="show a run")

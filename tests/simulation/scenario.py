@@ -26,6 +26,7 @@ from simulation.faults.drills import DRILLS
 from simulation.faults.members import rolling_upgrade
 from simulation.faults.starts import STARTS, plain_start
 from simulation.workloads import WORKLOADS
+from simulation.workloads.backups import Backups
 from simulation.world.process import running
 from simulation.world.scheduler import Scheduler
 from simulation.world.substitutes import substituted
@@ -51,6 +52,7 @@ class Options:
     seconds: int = 60
     servers: int = 0
     engine: str = ""
+    restores: str = ""
     faults: tuple[str, ...] = ()
     without: tuple[str, ...] = ()
     logs: str = ""
@@ -76,6 +78,12 @@ def _server_keys(chance: random.Random, options: Options) -> dict[str, Any]:
     return keys
 
 
+def _has_restores(scheduler: Scheduler, options: Options) -> bool:
+    if options.restores or options.faults:
+        return options.restores == "yes"
+    return scheduler.chance("restores").random() < 0.1
+
+
 class Scenario:
     def __init__(self, scheduler: Scheduler, options: Options) -> None:
         self._options, self._scheduler = options, scheduler
@@ -89,7 +97,10 @@ class Scenario:
             for agent in cluster.agents:
                 agent.keys |= _CHEAP_GOSSIP
         cluster.checks += [check(cluster) for check in CHECKS]
-        self._workloads = [workload(cluster) for workload in WORKLOADS]
+        self._has_restores, workloads = _has_restores(scheduler, options), WORKLOADS
+        if self._has_restores:
+            workloads = [Backups, *(each for each in WORKLOADS if each.survives_restores)]
+        self._workloads = [workload(cluster) for workload in workloads]
         # With few kinds of faults, the same ones meet more often (Groce et al., "Swarm testing").
         named = [fault for fault in FAULTS if fault.__name__ in options.faults]
         self._faults = named or chance.sample(list(FAULTS), chance.randint(4, len(FAULTS)))
@@ -111,7 +122,8 @@ class Scenario:
         for workload in self._workloads:
             await workload.verify()
         drills = [each for each in DRILLS if each.__name__ in self._options.faults]
-        if drills or (not self._options.faults and self._chance.random() < 0.2):
+        # A restore with an unknown outcome could still undo the writes of a drill.
+        if drills or (not (self._options.faults or self._has_restores) and self._chance.random() < 0.2):
             await self._chance.choice(drills or DRILLS)(cluster)
         self._scheduler.has_ended = True
 

@@ -14,6 +14,7 @@ from simulation.faults import (
     members,
     messages,
     operators,
+    poison,
     processes,
     strangers,
 )
@@ -41,6 +42,9 @@ FAULTS: dict[Fault, int] = {
     forgeries.false_accusation: 1,
     strangers.impostor: 1,
     strangers.garbage: 1,
+    poison.extreme_commands: 1,
+    poison.extreme_requests: 1,
+    poison.wrong_rows: 1,
     engines.engine_outage: 2,
     engines.bad_appends: 3,
     engines.bad_watches: 1,

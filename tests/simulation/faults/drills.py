@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from simulation.checks.recovery import Recovery
+from simulation.checks.turns import TURN_ROWS_MAX, short_turns
+from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
 from simulation.faults import forgeries, links, operators, processes
@@ -66,4 +68,26 @@ async def restore(cluster: Cluster) -> None:
     cluster.note("restore checked")
 
 
-DRILLS = (forgeries.forged_gossip, missed_seal, restore)
+async def big_tree(cluster: Cluster) -> None:
+    """Restore, list, save and delete many keys, in short turns of the event loops."""
+    keys = [f"tree/{number:04}" for number in range(TURN_ROWS_MAX * 3 // 2)]
+    added = {}
+    for key in keys:
+        added |= key_row(key)
+    for number in range(3):  # together, these neighbours are too large for one log entry
+        added |= key_row(f"big/{number}", bytes(400 << 10))
+    archive = archive_of(rows_of((await cluster.read("/v1/snapshot")).body) | added)
+    with short_turns(cluster):
+        await _put(cluster, "/v1/snapshot", archive)
+        names = (await cluster.read("/v1/kv/tree/?keys&consistent")).json()
+        entries = (await cluster.read("/v1/kv/tree/?recurse&consistent")).json()
+        if not keys == names == [each["Key"] for each in entries]:
+            cluster.fail("restore", f"{len(names)} names, {len(entries)} entries of {len(keys)}")
+        if not added.items() <= rows_of((await cluster.read("/v1/snapshot")).body).items():
+            cluster.fail("restore", "a snapshot lacks restored rows")
+        await _put(cluster, "/v1/txn", '[{"KV": {"Verb": "delete-tree", "Key": "tree/"}}]')
+        await Recovery(cluster).verify()
+    cluster.note("big tree checked")
+
+
+DRILLS = (big_tree, forgeries.forged_gossip, missed_seal, restore)

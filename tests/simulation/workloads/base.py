@@ -10,6 +10,8 @@ from simulation.cluster.cluster import Cluster
 class Workload(ABC):
     #: Its share of the steps, relative to the other workloads.
     weight = 1
+    #: Whether its promises hold if an earlier state returns at any time.
+    survives_restores = False
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster

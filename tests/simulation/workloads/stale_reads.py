@@ -6,6 +6,8 @@ from simulation.workloads.base import Workload
 
 
 class StaleReads(Workload):
+    survives_restores = True
+
     async def step(self) -> None:
         cluster, limit_ms = self.cluster, self.chance.choice((0, 0, 50, 1000))
         lost = [each for each in cluster.servers if each.is_running and not each.driver.leader_id]

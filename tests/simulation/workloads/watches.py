@@ -33,6 +33,8 @@ class _Watcher:
 
 
 class BlockingReads(Workload):
+    survives_restores = True
+
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._paths = self.chance.sample(list(CHANGES), 2)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import random
 import socket
 import struct
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import permutations
 from typing import Any
 
@@ -204,7 +206,7 @@ def writes_extremes(target: Target) -> None:
         for kind in COMMANDS:
             if kind.__struct_config__.tag not in NOT_SENT:
                 for _ in range(6):
-                    caller.ask(calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target, kind))))
+                    caller.ask(calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind))))
         caller.answers(seconds=5)
 
 
@@ -214,25 +216,26 @@ def reads_extremes(target: Target) -> None:
         for kind in QUERIES:
             for number in (0, 2**63 - 1, -1):
                 options = ReadOptions(min_index=number, wait_ms=number)
-                call = calls.ReadCall(0, extreme(target, kind), options)
+                call = calls.ReadCall(0, extreme(target.chance, kind), options)
                 with suppress(OverflowError):
                     caller.ask(calls.READ, calls.encode(call))
         caller.answers(seconds=0.5)
 
 
-def extreme(target: Target, kind: type[msgspec.Struct]) -> bytes:
-    """Return an encoded value of this type with extreme fields."""
-    return msgspec.msgpack.encode(_drawn(target, msgspec.inspect.type_info(kind), 0))
+def extreme(chance: random.Random, kind: type[msgspec.Struct], *, is_small: bool = False) -> bytes:
+    """Return an encoded value of this type with extreme fields. `is_small` limits lengths."""
+    return msgspec.msgpack.encode(_drawn(chance, is_small, msgspec.inspect.type_info(kind), 0))
 
 
-def _drawn(target: Target, kind: msgspec.inspect.Type, depth: int) -> Any:
-    chance, inspect = target.chance, msgspec.inspect
+def _drawn(chance: random.Random, is_small: bool, kind: msgspec.inspect.Type, depth: int) -> Any:
+    inspect, drawn = msgspec.inspect, partial(_drawn, chance, is_small)
+    length, keys_max, items_max = (600, 2, 2) if is_small else (100_000, 50, 20)
     if isinstance(kind, inspect.StructType):
-        named = {field.encode_name: _drawn(target, field.type, depth + 1) for field in kind.fields}
+        named = {field.encode_name: drawn( field.type, depth + 1) for field in kind.fields}
         tag = {kind.tag_field: kind.tag} if kind.tag_field else {}
         return list(named.values()) if kind.array_like else {**tag, **named}
     if isinstance(kind, inspect.UnionType):
-        return _drawn(target, chance.choice(kind.types), depth)
+        return drawn( chance.choice(kind.types), depth)
     if isinstance(kind, inspect.IntType):
         return chance.choice(INTEGERS)
     if isinstance(kind, inspect.FloatType):
@@ -240,9 +243,9 @@ def _drawn(target: Target, kind: msgspec.inspect.Type, depth: int) -> Any:
     if isinstance(kind, inspect.BoolType):
         return chance.random() < 0.5
     if isinstance(kind, inspect.StrType):  # never "", which means "all" in some commands
-        return chance.choice(TEXTS) + str(chance.random())
+        return chance.choice(TEXTS)[:length] + str(chance.random())
     if isinstance(kind, inspect.BytesType):  # never b"", which is the prefix of all keys
-        return b"\xff" + chance.randbytes(chance.choice([0, 10, 100_000]))
+        return b"\xff" + chance.randbytes(chance.choice([0, 10, length]))
     if isinstance(kind, inspect.EnumType):
         return chance.choice(list(kind.cls)).value
     if isinstance(kind, inspect.LiteralType):
@@ -250,14 +253,14 @@ def _drawn(target: Target, kind: msgspec.inspect.Type, depth: int) -> Any:
     if depth > 6:
         return None
     if isinstance(kind, inspect.DictType):
-        count = chance.choice([0, 1, 50])
-        keys = [_drawn(target, kind.key_type, depth + 1) for _ in range(count)]
-        return {key: _drawn(target, kind.value_type, depth + 1) for key in keys}
+        count = chance.choice([0, 1, keys_max])
+        keys = [drawn( kind.key_type, depth + 1) for _ in range(count)]
+        return {key: drawn( kind.value_type, depth + 1) for key in keys}
     if isinstance(kind, inspect.CollectionType | inspect.VarTupleType):
-        count = chance.choice([0, 1, 20])
-        return [_drawn(target, kind.item_type, depth + 1) for _ in range(count)]
+        count = chance.choice([0, 1, items_max])
+        return [drawn( kind.item_type, depth + 1) for _ in range(count)]
     if isinstance(kind, inspect.TupleType):
-        return [_drawn(target, each, depth + 1) for each in kind.item_types]
+        return [drawn( each, depth + 1) for each in kind.item_types]
     return None
 
 

@@ -1,0 +1,36 @@
+"""Snapshot files with any rows and right checksums."""
+
+from __future__ import annotations
+
+import io
+
+import msgspec
+
+from registry.background import Pace
+from registry.http.shapes.snapshot_file import read_archive, write_archive
+from registry.state.backup.dump import StateDump, read_dump, write_dump
+from registry.state.kv import ENTRIES, KvEntry
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Batch
+
+Rows = dict[bytes, bytes]
+
+
+def key_row(key: str, value: bytes = b"", index: int = 1) -> Rows:
+    return {ENTRIES + key.encode(): msgspec.msgpack.encode(KvEntry(index, index, 0, 0, "", value))}
+
+
+def rows_of(archive: bytes) -> Rows:
+    with read_archive(io.BytesIO(archive), Pace()) as state:
+        return dict(read_dump([state.read()]))
+
+
+def dump_of(rows: Rows) -> bytes:
+    store = MemoryStore()
+    store.replace(Batch(), store.stage(sorted(rows.items())))
+    return b"".join(write_dump(store))
+
+
+def archive_of(rows: Rows) -> bytes:
+    with write_archive(StateDump(1, 1, iter([dump_of(rows)]), lambda: None), [], Pace()) as file:
+        return file.read()
