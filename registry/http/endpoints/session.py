@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import isfinite
 from typing import Any, Final, TypedDict
 
 import msgspec
@@ -159,6 +160,8 @@ def _lock_delay_ns(given: dict[str, Any]) -> int:
     value, delay = given["lock_delay_ns"], 0
     if isinstance(value, str):
         delay = parse_duration(value)
+    elif isinstance(value, float) and not isfinite(value):
+        raise ValueError("LockDelay: the number is too large")
     elif isinstance(value, int | float) and not isinstance(value, bool):
         delay = int(value)
     if delay < _SECONDS_BELOW:

@@ -126,6 +126,7 @@ TTL_LIMITS = "must be between [10s=24h0m0s]"
         (b'{"NodeChecks": "c"}', 400, "Request decode failed: "),
         (b'{"NodeChecks": [1]}', 400, "Request decode failed: "),
         (b'{"LockDelay": "soon"}', 400, 'Request decode failed: time: invalid duration "soon"'),
+        (b'{"LockDelay": 1e999}', 400, "Request decode failed: LockDelay: the number is too large"),
         (b'{"TTL": "9s"}', 500, f"Invalid Session TTL '9000000000', {TTL_LIMITS}"),
         (b'{"TTL": "86401s"}', 500, f"Invalid Session TTL '86401000000000', {TTL_LIMITS}"),
         (b'{"TTL": "-1s"}', 500, f"Invalid Session TTL '-1000000000', {TTL_LIMITS}"),
