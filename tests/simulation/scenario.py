@@ -123,7 +123,9 @@ class Scenario:
             await workload.verify()
         drills = [each for each in DRILLS if each.__name__ in self._options.faults]
         # A restore with an unknown outcome could still undo the writes of a drill.
-        if drills or (not (self._options.faults or self._has_restores) and self._chance.random() < 0.2):
+        if drills or (
+            not (self._options.faults or self._has_restores) and self._chance.random() < 0.2
+        ):
             await self._chance.choice(drills or DRILLS)(cluster)
         self._scheduler.has_ended = True
 

@@ -57,6 +57,9 @@ class _RowMeter:
         counted = self.one_row(lambda row: row)
         return lambda *arguments: map(counted, scan(*arguments))
 
+    def given_rows(self, stage: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda store, rows: stage(store, self.each_row(iter)(rows))
+
     def no_rows(self, function: Callable[..., Any]) -> Callable[..., Any]:
         def exempt(*arguments: Any) -> Any:
             before, self._is_exempt = self._is_exempt, True
@@ -78,6 +81,7 @@ def short_turns(cluster: Cluster) -> Iterator[None]:
     wrappers = (
         *((_Pages, name, meter.one_row) for name in ("get", "put", "delete")),
         (_Pages, "scan", meter.each_row),
+        (SimulatedStore, "stage", meter.given_rows),
         (Process, "submit", meter.no_rows_in_job),
         # Only the model copies rows here. A real engine flushes or exchanges files.
         *((SimulatedStore, name, meter.no_rows) for name in ("sync", "replace")),

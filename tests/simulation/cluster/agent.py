@@ -138,7 +138,11 @@ class Agent(Host):
             send(messages)
 
         def applied(entries: Sequence[Entry]) -> None:
+            # A snapshot may overtake the entries that wait for the preparation of a restore.
+            is_overtaken = entries[-1].index < machine.applied_index
             apply_now(entries)
+            if is_overtaken:
+                return
             for check in checks:
                 check.applied(self, entries)
 

@@ -71,11 +71,10 @@ async def restore(cluster: Cluster) -> None:
 async def big_tree(cluster: Cluster) -> None:
     """Restore, list, save and delete many keys, in short turns of the event loops."""
     keys = [f"tree/{number:04}" for number in range(TURN_ROWS_MAX * 3 // 2)]
-    added = {}
+    # Together, these two neighbours are too large for one log entry.
+    added = key_row("big/1", bytes(100 << 10)) | key_row("big/2", bytes(1 << 20))
     for key in keys:
         added |= key_row(key)
-    for number in range(3):  # together, these neighbours are too large for one log entry
-        added |= key_row(f"big/{number}", bytes(400 << 10))
     archive = archive_of(rows_of((await cluster.read("/v1/snapshot")).body) | added)
     with short_turns(cluster):
         await _put(cluster, "/v1/snapshot", archive)

@@ -206,7 +206,9 @@ def writes_extremes(target: Target) -> None:
         for kind in COMMANDS:
             if kind.__struct_config__.tag not in NOT_SENT:
                 for _ in range(6):
-                    caller.ask(calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind))))
+                    caller.ask(
+                        calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind)))
+                    )
         caller.answers(seconds=5)
 
 
@@ -231,11 +233,11 @@ def _drawn(chance: random.Random, is_small: bool, kind: msgspec.inspect.Type, de
     inspect, drawn = msgspec.inspect, partial(_drawn, chance, is_small)
     length, keys_max, items_max = (600, 2, 2) if is_small else (100_000, 50, 20)
     if isinstance(kind, inspect.StructType):
-        named = {field.encode_name: drawn( field.type, depth + 1) for field in kind.fields}
+        named = {field.encode_name: drawn(field.type, depth + 1) for field in kind.fields}
         tag = {kind.tag_field: kind.tag} if kind.tag_field else {}
         return list(named.values()) if kind.array_like else {**tag, **named}
     if isinstance(kind, inspect.UnionType):
-        return drawn( chance.choice(kind.types), depth)
+        return drawn(chance.choice(kind.types), depth)
     if isinstance(kind, inspect.IntType):
         return chance.choice(INTEGERS)
     if isinstance(kind, inspect.FloatType):
@@ -254,13 +256,13 @@ def _drawn(chance: random.Random, is_small: bool, kind: msgspec.inspect.Type, de
         return None
     if isinstance(kind, inspect.DictType):
         count = chance.choice([0, 1, keys_max])
-        keys = [drawn( kind.key_type, depth + 1) for _ in range(count)]
-        return {key: drawn( kind.value_type, depth + 1) for key in keys}
+        keys = [drawn(kind.key_type, depth + 1) for _ in range(count)]
+        return {key: drawn(kind.value_type, depth + 1) for key in keys}
     if isinstance(kind, inspect.CollectionType | inspect.VarTupleType):
         count = chance.choice([0, 1, items_max])
-        return [drawn( kind.item_type, depth + 1) for _ in range(count)]
+        return [drawn(kind.item_type, depth + 1) for _ in range(count)]
     if isinstance(kind, inspect.TupleType):
-        return [drawn( each, depth + 1) for each in kind.item_types]
+        return [drawn(each, depth + 1) for each in kind.item_types]
     return None
 
 
