@@ -123,6 +123,7 @@ class Precedence:
         if is_reclaimed and not self._may_reclaim(entry, message):
             context.dropped["name-conflict"] += 1
             context.delegate.conflict(entry.view(), _claimed_node(message))
+            self._hurry_if_moved(entry)
         elif is_self:
             self._alive_about_this_node(entry, message)
         elif is_reclaimed or is_newer(message.incarnation, entry.incarnation):
@@ -220,8 +221,18 @@ class Precedence:
         limits = SuspicionLimits.of(context.config, len(context.nodes))
         entry.suspicion = Suspicion(message.accuser, context.now_ms, limits)
         self._schedule(entry, entry.suspicion)
+        self._hurry_if_moved(entry)
         if message.accuser != context.name:
             self.on_suspected(entry)
+
+    def _hurry_if_moved(self, entry: NodeEntry) -> None:
+        """Wait for no further accusers of a suspect that has announced another address.
+
+        If most members have moved, too few of them probe the old address.
+        """
+        suspicion = entry.suspicion
+        if suspicion and entry.alive_elsewhere and suspicion.shorten():
+            self._schedule(entry, suspicion)
 
     def _schedule(self, entry: NodeEntry, suspicion: Suspicion) -> None:
         timer = (suspicion.deadline_ms, next(self._ties), entry, suspicion)

@@ -104,6 +104,12 @@ class Suspicion:
         self._confirmed_by.add(accuser)
         return True
 
+    def shorten(self) -> bool:
+        """Lower the longest timeout to the minimum. Returns whether the deadline has changed."""
+        before_ms = self.deadline_ms
+        self.limits = msgspec.structs.replace(self.limits, max_ms=self.limits.min_ms)
+        return self.deadline_ms != before_ms
+
     @property
     def deadline_ms(self) -> float:
         return self.started_ms + self.limits.timeout_ms(len(self._confirmed_by))

@@ -11,8 +11,8 @@ from simulation.cluster.agent import Agent
 #: TCP may wait 6 s before it sends again, and an election takes up to 10 s and may fail.
 _WRITE_S = 40
 
-#: Gossip takes a new address only once the old one is declared dead. If no other member confirms
-#: the suspicion, that takes 24 probe intervals, which last 3 s in most runs.
+#: Gossip takes a new address only once the old one is declared dead. If a partition has hidden the
+#: new address, that takes 24 probe intervals, which last 3 s in most runs.
 _MOVED_S = 72
 
 #: Gossip retries a failed member at random every 30 s; autopilot then watches it for 10 s.

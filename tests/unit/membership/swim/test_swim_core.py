@@ -716,3 +716,18 @@ def test_a_suspect_is_declared_dead_after_its_timeout() -> None:
     assert [n.name for n in core.nodes if n.state is NodeState.SUSPECT] == ["n20"]
     run_answered(core, 7005)
     assert [n.name for n in core.nodes if n.state is NodeState.DEAD] == ["n20"]
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["suspected first", "moved first"])
+@pytest.mark.parametrize("meta", [b"bob", b"another agent"])
+def test_a_moved_suspect_needs_no_further_accusers(order: int, meta: bytes) -> None:
+    core, _ = started()
+    old = Alive(1, "bob", SOMEBODY, b"bob", Versions())
+    new = Alive(1, "bob", ("10.1.0.9", 8301), meta, Versions())
+    news: list[Suspect | Alive] = [Suspect(1, "bob", "me"), new]
+    for message in (alive("cid"), alive("dan"), old, *news[::order]):
+        core.receive_packet(encode(message), SOMEBODY, 0)
+    min_ms = QUIET.suspicion_mult * QUIET.probe_interval_ms
+    for end_ms, expected in ((min_ms - 1, old), (min_ms, new if meta == old.meta else old)):
+        run_until(core, end_ms)
+        assert [each.address for each in core.nodes if each.name == "bob"] == [expected.address]
