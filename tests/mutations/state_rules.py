@@ -20,12 +20,12 @@ STATE_RULES = {
     "node-gone": Rule(
         "the watchers of a node sleep on when it is deregistered",
         [(NodeServices.run, "return index, None", "return 0, None")],
-        Seed(0, f"--seconds 1 {_CALM}"),
+        Seed(2, f"--seconds 1 {_CALM}"),
     ),
     "node-by-id": Rule(
         "the watchers of an id prefix wait for a node of that name",
         [(NodeServices.topics, " and len(self.node) < 2", "")],
-        Seed(0, f"--seconds 1 {_CALM}"),
+        Seed(2, f"--seconds 1 {_CALM}"),
     ),
     "proxy-gone": Rule(
         "a connect read has only the index of the remaining proxies",
@@ -35,12 +35,12 @@ STATE_RULES = {
     "gateway-gone": Rule(
         "an ingress read has only the index of the remaining gateways",
         [(entries._health_by_entries, "[max_index(", "[0 if found else max_index(")],
-        Seed(0, f"--seconds 1 {_CALM}"),
+        Seed(1, f"--seconds 1 {_CALM}"),
     ),
     "dns-health": Rule(
         "DNS returns instances that are critical in the catalog",
         [(is_critical, "check.status == CRITICAL", "False")],
-        Seed(0, f"--seconds 20 {_CALM}"),
+        Seed(6, f"--seconds 1 {_CALM}"),
     ),
     "renewal": Rule(
         "a renewal is acknowledged, but does not prolong the session",
@@ -48,7 +48,7 @@ STATE_RULES = {
             (SessionTimers.renew, "self.end", "session_id in self._deadlines or self.end"),
             (sessions.SessionRenew.apply, "_note_renewal(tx, session)", "pass"),
         ],
-        Seed(0, f"--seconds 120 {_CALM}"),
+        Seed(1, f"--seconds 120 {_CALM}"),
     ),
     "one-holder": Rule(
         "a session takes a lock from its holder",

@@ -272,7 +272,7 @@ RULES = STATE_RULES | {
     "lock-delay": Rule(
         "a lock is free as soon as its session ends",
         [(sessions.end_session, "delay_ms > 0", "False")],
-        Seed(4, "--seconds 1"),
+        Seed(0, "--seconds 1"),
     ),
     "first-contact": Rule(
         "a server that never heard a leader answers stale reads",
@@ -285,12 +285,12 @@ RULES = STATE_RULES | {
             (SessionTimers.end_after, "+ seconds", "+ seconds / 4"),
             (sessions._was_renewed, "raw is not None", "False"),
         ],
-        Seed(6, "--seconds 10"),
+        Seed(1, "--seconds 10"),
     ),
     "expiry-groups": Rule(
         "sessions that are due together end one by one",
         [(SessionTimers._take_due, ">= GROUP_MAX", ">= 1")],
-        Seed(27, "--seconds 1 --servers 1 --engine raft"),
+        Seed(0, "--seconds 1 --servers 1 --engine raft"),
     ),
     "wait-first": Rule(
         "a blocking read yields after it has read, and registers only then",
@@ -301,7 +301,7 @@ RULES = STATE_RULES | {
                 "has_slept = True; await asyncio.sleep(0.002); waiter.event.clear()",
             )
         ],
-        Seed(3, "--seconds 10"),
+        Seed(0, "--seconds 10"),
     ),
     "position": Rule(
         "the engine takes an append twice",

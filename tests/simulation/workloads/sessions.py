@@ -118,7 +118,7 @@ class SessionLives(Workload):
         await self._verify_ends(young if self.chance.random() < 0.75 else set())
         if self.chance.random() < 0.3:
             await self._verify_lock_delay()
-        if self.chance.random() < 0.04:
+        if self.chance.random() < (0.2 if len(self.cluster.servers) == 1 else 0.03):  # by its cost
             await self._verify_many_ends()
 
     async def _verify_many_ends(self) -> None:
