@@ -142,7 +142,7 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
     """Yield every message type, including messages that request the log."""
     high = 1 << 50
     entry = Entry(high, high, EntryKind.CONFIGURATION, b"nonsense")
-    evil = Configuration((Peer("evil", f"{HOME}:1"),), 7)
+    evil = Configuration((Peer("evil", "127.0.0.1:1"),), 7)  # the same bytes in each replay
     for index in (0, 1, high):
         yield messages.VoteRequest(**who, last_index=index, last_term=high, transfer=True)
         yield messages.VoteRequest(**who, last_index=index, last_term=high, pre=True)
