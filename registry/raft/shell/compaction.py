@@ -29,7 +29,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 
-from registry.errors import Corrupt
+from registry.errors import Corrupt, StorageError
 from registry.raft.core import RaftCore
 from registry.raft.messages import AnyMessage, SnapshotMeta, SnapshotReply
 from registry.raft.ready import RaftRole
@@ -189,9 +189,14 @@ class Compaction:
             self.drop_snapshot(meta)
 
     def _prepare(self, meta: SnapshotMeta) -> Staged:
-        return self._parts.machine.prepare(
-            throttled(self._parts.snapshots.chunks(meta.id), lambda: self._closing)
-        )
+        snapshots = self._parts.snapshots
+        try:
+            snapshots.validate(meta)
+            chunks = throttled(snapshots.chunks(meta.id), lambda: self._closing)
+            return self._parts.machine.prepare(chunks)
+        except StorageError:
+            snapshots.drop(meta.id)  # otherwise the next transfer would use this file again
+            raise
 
     def install(self, meta: SnapshotMeta) -> None:
         """Replace the log and the state with a snapshot that is complete on this disk (R-52).

@@ -348,7 +348,7 @@ class RaftDriver:
         if meta.configuration.segment.number > self._log.segment.number:
             if self._held_back or not self._commit.is_idle or meta.index <= self.commit_index:
                 return  # the leader sends it again if necessary
-            self._compaction.install(meta)
+            self._commit.install(meta)
             self._enter_segment()
         self._core.snapshot_received(meta, sender)
 

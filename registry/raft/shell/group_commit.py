@@ -20,6 +20,7 @@ from functools import partial
 from queue import SimpleQueue
 
 from registry.raft.core import RaftCore
+from registry.raft.messages import SnapshotMeta
 from registry.raft.ready import Ready
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.parts import ShellParts
@@ -58,6 +59,7 @@ class GroupCommit:
         self._compaction = compaction
         self._wake = wake
         self._unsynced: deque[Ready] = deque()  # in token order
+        self._installed: list[SnapshotMeta] = []  # without a `Ready`, and not durable yet
         self._syncing = False
         self._thread: SyncThread | None = None
         self._synced: int | None = None
@@ -94,6 +96,12 @@ class GroupCommit:
         else:
             self._complete(ready, core)
 
+    def install(self, meta: SnapshotMeta) -> None:
+        """Install the snapshot of a later segment. The next sync makes that durable."""
+        assert self.is_idle, "a running sync would not cover the installation"
+        self._compaction.install(meta)
+        self._installed.append(meta)
+
     def settle(self, core: RaftCore) -> None:
         """Complete the writes of a finished sync, and start the next one if needed. Raises the
         sync's error if it failed."""
@@ -103,6 +111,8 @@ class GroupCommit:
             return
         token, self._synced = self._synced, None
         self._syncing = False
+        while self._installed:
+            self._compaction.drop_snapshot(self._installed.pop())
         while self._unsynced and (
             self._unsynced[0].token <= token or not must_sync(self._unsynced[0])
         ):

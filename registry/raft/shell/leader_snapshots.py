@@ -115,7 +115,7 @@ class LeaderSnapshots:
         except (StorageError, TimeoutError) as error:
             logger.warning("snapshot not delivered: %s; peer=%s index=%d", error, peer, index)
             if meta is not None and isinstance(error, StorageError):
-                # The file is unreadable: the next attempt needs a new one.
+                # The file is unreadable or damaged: the next attempt needs a new one.
                 parts.executor.submit(parts.snapshots.drop, meta.id)
         finally:
             self.pins.pop(peer, None)

@@ -74,6 +74,17 @@ class SnapshotStore(ABC):
             while chunk := file.read(_READ_BYTES):
                 yield chunk
 
+    def _is_intact(self, meta: SnapshotMeta) -> bool:
+        digest = hashlib.sha256()
+        for chunk in self.chunks(meta.id):
+            digest.update(chunk)
+        return digest.hexdigest() == meta.checksum
+
+    def validate(self, meta: SnapshotMeta) -> None:
+        """Raise `StorageError` if the stored bytes are damaged. A new snapshot replaces them."""
+        if not self._is_intact(meta):
+            raise StorageError(f"snapshot {meta.id} was damaged on this server: check its disk")
+
     def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
         """`chunks` for a snapshot that an earlier run may have left. Raises `Corrupt`."""
         return self.chunks(meta.id)
@@ -131,8 +142,12 @@ class IncomingSnapshot:
         if self.meta.checksum and meta != self.meta:
             self.abort()
             raise Corrupt(f"snapshot {meta.id} is damaged: size or checksum differ")
-        with _translated("finish", meta.id):
-            self._owner.keep(meta, self._file)
+        try:
+            with _translated("finish", meta.id):
+                self._owner.keep(meta, self._file)
+        except StorageError:
+            self.abort()  # the file may have taken the last free space of the disk
+            raise
         self._owner.metas[meta.id] = meta
         return meta
 
@@ -177,10 +192,8 @@ class FileSnapshots(SnapshotStore):
             raise StorageError(f"cannot use the snapshot directory {root}: {error}") from error
 
     def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        path, digest = self._root / meta.id / "state.bin", hashlib.sha256()
-        for chunk in self.chunks(meta.id) if path.exists() else ():
-            digest.update(chunk)
-        if digest.hexdigest() != meta.checksum:
+        path = self._root / meta.id / "state.bin"
+        if not (path.exists() and self._is_intact(meta)):
             raise DamagedStore(path, "the server stopped while it installed this snapshot")
         return self.chunks(meta.id)
 
@@ -229,7 +242,11 @@ class FileSnapshots(SnapshotStore):
         sync_directory(path)
         remove_tree(target)  # an older copy of the same snapshot may exist
         path.rename(target)
-        sync_directory(self._root)
+        try:
+            sync_directory(self._root)
+        except OSError:
+            remove_tree(target)
+            raise
 
     def discard(self, file: BinaryIO) -> None:
         super().discard(file)

@@ -60,7 +60,10 @@ class Sending:
             self._answered.set()
 
     async def run(self) -> bool:
-        """Send until the peer has installed the snapshot. False if it refuses or is silent."""
+        """Send until the peer has installed the snapshot. False if it refuses or is silent.
+
+        Raises `StorageError` if our file is unreadable or damaged.
+        """
         loop = asyncio.get_running_loop()
         offset = attempts = 0
         while attempts < ATTEMPTS_MAX:
@@ -83,6 +86,9 @@ class Sending:
             if reply is None:
                 attempts += 1
                 continue
+            if (reply.refused and done) or (len(data) < size and not done):
+                # The peer has found a wrong checksum, perhaps, or our file ends too early.
+                await loop.run_in_executor(self.executor, self.snapshots.validate, self.meta)
             if reply.refused:
                 return False
             attempts = attempts + 1 if reply.offset == offset < self.meta.size else 0

@@ -31,6 +31,7 @@ from registry.raft.messages import (
     Entry,
     EntryKind,
     Peer,
+    Segment,
     SnapshotChunk,
     SnapshotMeta,
 )
@@ -805,6 +806,40 @@ class TestThreeServers:
             # The snapshot's file is a second copy of the state, and not needed any more.
             await until(lambda: not list((tmp_path / behind.server_id).iterdir()))
             await (await trio.leader()).propose(b"more")
+
+    async def test_damaged_snapshot_files_are_replaced(
+        self, trio: Trio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """A new last byte, or none: twice on the leader, and then on the follower."""
+        ends, keep = [b"!", b"", None, b"!"], FileSnapshots.keep
+
+        def keep_and_damage(snapshots: FileSnapshots, meta: SnapshotMeta, file: Any) -> None:
+            keep(snapshots, meta, file)
+            if ends and (end := ends.pop(0)) is not None:
+                path = snapshots._root / meta.id / "state.bin"
+                path.write_bytes(path.read_bytes()[:-1] + end)
+
+        monkeypatch.setattr(FileSnapshots, "keep", keep_and_damage)
+        trio.settings = CUT_EARLY
+        for server_id in "abc":
+            trio.build(server_id, snapshot_directory=tmp_path / server_id)
+        async with running(*trio.drivers.values()), asyncio.timeout(60):
+            behind = await leave_behind(trio)
+            leader = await trio.leader()
+            trio.network.heal()
+            await until(lambda: behind.applied_index >= leader.commit_index, 15)
+            assert (trio.words(behind.server_id), ends) == (trio.words(leader.server_id), [])
+
+    async def test_the_snapshot_of_a_later_segment_is_deleted(self, trio: Trio) -> None:
+        driver, source = trio.drivers["a"], WordMachine(store := MemoryStore())
+        source.apply([Entry(index=9, term=2, kind=EntryKind.COMMAND, data=b"x")])
+        later = msgspec.structs.replace(driver.configuration, segment=Segment(1))
+        snapshots, meta = driver._parts.snapshots, SnapshotMeta("2-9-ab", 9, 2, later)
+        meta = write_snapshot(snapshots, meta, source.dump(store.snapshot()))
+        async with running(driver):
+            await driver._compaction._snapshot_received(meta, "b")
+            assert trio.words("a") == [b"x"]
+            await until(lambda: snapshots.latest() is None)
 
     async def test_a_follower_answers_while_it_prepares_a_snapshot(
         self, trio: Trio, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -72,6 +73,15 @@ def test_received_bytes_must_be_those_sent(snapshots: SnapshotStore) -> None:
     with pytest.raises(Corrupt, match="checksum"):
         incoming.finish()
     assert snapshots.latest() is None
+
+
+@pytest.mark.parametrize("good_syncs", range(4))
+def test_a_failed_sync_leaves_no_files(tmp_path: Path, good_syncs: int) -> None:
+    incoming = FileSnapshots(tmp_path).receive(meta(1))
+    results = [*[None] * good_syncs, OSError("no room")]
+    with patch("os.fsync", side_effect=results), pytest.raises(StorageError, match="no room"):
+        incoming.finish()
+    assert not list(tmp_path.iterdir())
 
 
 def test_snapshots_of_an_earlier_run_are_verified_and_never_sent(tmp_path: Path) -> None:
