@@ -1,5 +1,6 @@
 """Each rule, the edits that remove it, and what notices that. `make mutations` tries them."""
 
+from mutations.disk_rules import DISK_RULES
 from mutations.rule import Rule, Seed
 from mutations.state_rules import STATE_RULES
 from registry.agent import identity
@@ -33,7 +34,9 @@ _APPEND_RULE = "(epoch, first) != (self.epoch, self.end + 1)"
 _REGRESSION = "raft/test_regressions.py::"
 
 
-RULES = STATE_RULES | {
+RULES = {
+    **STATE_RULES,
+    **DISK_RULES,
     "S-2": Rule(
         "the vote is forgotten on becoming a follower within a term",
         [(RaftCore._become_follower, "if term > self.term:", "if True:")],

@@ -4,6 +4,7 @@ from simulation.checks.base import Check
 from simulation.checks.entries import Entries
 from simulation.checks.leaders import Leaders
 from simulation.checks.leases import Leases
+from simulation.checks.leftovers import Leftovers
 from simulation.checks.levels import Levels
 from simulation.checks.logs import Logs
 from simulation.checks.promises import Promises
@@ -22,5 +23,6 @@ CHECKS: list[type[Check]] = [
     Voters,
     Logs,
     Recovery,
+    Leftovers,
     Levels,
 ]

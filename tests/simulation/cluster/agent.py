@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,7 @@ from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
 from registry.config.settling import HostFacts
 from registry.dns import DnsServer
-from registry.errors import StorageError
+from registry.errors import RegistryError, StorageError
 from registry.http.server import HttpServer
 from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
@@ -41,6 +41,8 @@ from simulation.world.process import Process
 
 if TYPE_CHECKING:
     from simulation.cluster.cluster import Cluster
+
+DATA_DIR = f"{ROOT}/data"
 
 _FRONT_ENDS = FrontEnds((HttpServer, DnsServer), render_watch, show_record)
 
@@ -79,7 +81,10 @@ class Agent(Host):
         super().__init__(cluster.network, name, ip, rate)
         self.cluster, self.disk = cluster, StoreDisk()
         #: The configuration of the next start.
-        self.keys = {"node_name": name, "data_dir": f"{ROOT}/data", **keys}
+        self.keys = {"node_name": name, "data_dir": DATA_DIR, **keys}
+        #: If the agent ends with an error that has one of these texts, an operator calls that
+        #: function and starts the agent again.
+        self.remedies: dict[str, Callable[[], object]] = {}
 
     @property
     def is_running(self) -> bool:
@@ -98,7 +103,7 @@ class Agent(Host):
     def start(self) -> None:
         self.has_power = True
         self.process = Process(self)
-        self.task = self.process.spawn(self._run())
+        self.task = self.process.spawn(self._supervise())
 
     def crash(self, *, loses_power: bool) -> None:
         self.scheduler.note("power lost" if loses_power else "killed", self.name)
@@ -108,6 +113,17 @@ class Agent(Host):
         if loses_power:
             self.scheduler.counts["unsynced files cut"] += self.files.lose_power(self.chance)
 
+    async def _supervise(self) -> None:
+        try:
+            await self._run()
+        except RegistryError as error:
+            if (text := next((each for each in self.remedies if each in str(error)), None)) is None:
+                raise
+            self.scheduler.note("refused by name", f"{self.name}: {error}")
+            self.process.kill()
+            self.remedies.pop(text)()
+            self.start()
+
     async def _run(self) -> None:
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
         self.node = _ObservedNode(_startup(json.dumps(keys)), _FRONT_ENDS, LogTap())
@@ -116,8 +132,8 @@ class Agent(Host):
         self.process.on_dispose = self.node._metrics.collectors.clear
         try:
             await self.node.run()
-        except* StorageError:
-            if not self.store.has_failed:
+        except StorageError:
+            if not (hasattr(self, "store") and self.store.has_failed):
                 raise
         if hasattr(self, "store") and self.store.has_failed:
             self.scheduler.note("ended by its disk", self.name)

@@ -17,6 +17,8 @@ class StoreDisk:
     def __init__(self) -> None:
         self.durable = MemoryStore()
         self.unsynced: list[Batch] = []
+        #: The error of a damaged table. Opening the store raises it, and so does reading the state.
+        self.damage: StorageError | None = None
 
     def sync(self) -> None:
         for batch in self.unsynced:
@@ -46,6 +48,8 @@ def _puts(pairs: Any) -> Batch:
 
 class SimulatedStore(MemoryStore):
     def __init__(self, disk: StoreDisk) -> None:
+        if disk.damage is not None:
+            raise disk.damage
         super().__init__()
         self._disk = disk
         #: The method that fails next, and its error. As in RocksDB, all later calls fail too.
@@ -61,6 +65,12 @@ class SimulatedStore(MemoryStore):
         if self.failing is not None and (self.has_failed or self.failing[0] == method):
             self.has_failed = True
             raise self.failing[1]
+
+    def get(self, key: bytes) -> bytes | None:
+        if self._disk.damage is not None and key.startswith(STATE):
+            self.failing = "read", self._disk.damage
+            self._fail_if_due("read")
+        return self._open().get(key)
 
     def write(self, batch: Batch) -> None:
         self._fail_if_due("write")

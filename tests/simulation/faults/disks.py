@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from registry.errors import DiskFull, StorageError
+from registry.errors import DamagedStore, DiskFull, StorageError
 from registry.raft.membership import voter_ids
-from simulation.cluster.agent import Agent
+from registry.tasks import is_set_within
+from simulation.checks.recovery import Recovery
+from simulation.cluster.agent import DATA_DIR, Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.store import StoreDisk
 from simulation.faults.members import name_the_others
 from simulation.world.files import FileSystem
+from simulation.world.network import LinkFault
 
 
 async def failing_disk(cluster: Cluster) -> None:
@@ -31,7 +35,7 @@ async def failing_disk(cluster: Cluster) -> None:
     async def zombie_error() -> str:
         return f"{server.name} runs after its disk has failed" if process.is_alive else ""
 
-    await cluster.within(30, "zombie", zombie_error)  # another fault may pause it meanwhile
+    await cluster.within(60, "zombie", zombie_error)  # it may be paused, and its disk may hang
     if store.has_ended_process and server.process is process:
         server.start()
 
@@ -58,6 +62,71 @@ async def older_disk(cluster: Cluster) -> None:
             for inode in inodes.values():
                 inode.born_s = server.wall()
             cluster.note("older disk put back", server.name)
+
+
+async def damaged_table(cluster: Cluster) -> None:
+    """A drill. The server ends at a read, refuses to start, and returns without its store."""
+    if not (server := _dispensable_server(cluster)):
+        return
+    process, table = server.process, f"{DATA_DIR}/store/000012.sst"
+    server.disk.damage = DamagedStore(table, "block checksum mismatch")
+    requests = (("PUT", "/v1/kv/disks"), ("GET", "/v1/kv/a?stale"), ("GET", "/v1/catalog/nodes"))
+
+    async def zombie_error() -> str:
+        for request in cluster.chance.sample(requests, len(requests)):
+            await cluster.http(server, *request, limit_s=1)
+        return f"{server.name} runs with a damaged table" if process.is_alive else ""
+
+    def remove_store() -> None:
+        server.disk = StoreDisk()
+        server.files.rmtree(f"{DATA_DIR}/store")
+
+    await cluster.within(40, "zombie", zombie_error)
+    if table not in str(server.node.failure):
+        cluster.fail("damage", f"{server.name} has ended with {server.node.failure!r}")
+    server.remedies[table] = remove_store
+    name_the_others(cluster, server)
+    server.start()
+    await Recovery(cluster).verify()
+    cluster.note("damaged store replaced", server.name)
+
+
+async def cloned_server(cluster: Cluster) -> None:
+    """A drill. A copy starts beside its original. It must end, and the original must stay.
+
+    A copy that cannot find its original takes its place, so the cluster has to be healthy.
+    """
+    if not (original := _dispensable_server(cluster)):
+        return
+    for server in cluster.servers:
+        reply = await cluster.http(server, "GET", "/v1/agent/members")
+        members = reply.json() if reply.status == 200 else []
+        alive = {each["Name"]: each["Addr"] for each in members if each["Status"] == 1}
+        listed = {each.id: each.address for each in server.driver.configuration.servers}
+        if alive.get(original.name) != original.ip or any(
+            listed.get(each.driver.server_id) != f"{each.ip}:8300" for each in cluster.servers
+        ):
+            return
+    name = cluster.chance.choice((original.name, "clone"))
+    clone = Agent(cluster, "clone", "10.0.9.1", original.keys | {"node_name": name})
+    clone.disk, clone.files.inodes = original.disk.copy(), copy.deepcopy(original.files.inodes)
+    for inode in clone.files.inodes.values():
+        inode.born_s = clone.wall()
+    refused, removed = asyncio.Event(), cluster.scheduler.counts["voter removed"]
+    clone.remedies[f"same id as {original.name} at {original.ip}:"] = refused.set
+    # With a delay, the copy has time to join the gossip pool before it finds the original.
+    delay = LinkFault(delay_s_max=cluster.chance.choice((0, 0.05)))
+    with cluster.network.disturbed([(clone, original)], delay):
+        clone.start()
+        if not await is_set_within(refused, 60):
+            cluster.fail("clone", f"a copy runs beside {original.name}")
+    clone.crash(loses_power=False)
+    if cluster.chance.random() < 0.2:
+        await asyncio.sleep(60)  # gossip declares the copy dead, and autopilot cleans up
+    if cluster.scheduler.counts["voter removed"] > removed:
+        cluster.fail("clone", f"a voter was removed because of a copy of {original.name}")
+    await Recovery(cluster).verify()
+    cluster.note("clone refused", original.name)
 
 
 def _is_whole(cluster: Cluster) -> bool:

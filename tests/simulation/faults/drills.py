@@ -9,7 +9,7 @@ from simulation.checks.turns import TURN_ROWS_MAX, short_turns
 from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
-from simulation.faults import forgeries, links, operators, processes
+from simulation.faults import disks, forgeries, links, operators, processes
 
 
 async def _put(cluster: Cluster, path: str, body: str | bytes = "") -> None:
@@ -89,4 +89,11 @@ async def big_tree(cluster: Cluster) -> None:
     cluster.note("big tree checked")
 
 
-DRILLS = (big_tree, forgeries.forged_gossip, missed_seal, restore)
+DRILLS = (
+    big_tree,
+    disks.cloned_server,
+    disks.damaged_table,
+    forgeries.forged_gossip,
+    missed_seal,
+    restore,
+)

@@ -51,6 +51,7 @@ async def removal(cluster: Cluster) -> None:
         ("PUT", f"/v1/agent/force-leave/{server.name}"),
         ("DELETE", f"/v1/operator/raft/peer?id={server.driver.server_id}"),
     )
+    cluster.removals += 1
     server.crash(loses_power=False)
     await cluster.linger()
     reply = await cluster.http(cluster.victim(), *cluster.chance.choice(requests))
@@ -58,3 +59,9 @@ async def removal(cluster: Cluster) -> None:
     await cluster.linger()
     name_the_others(cluster, server)
     server.start()
+
+    def end() -> None:
+        cluster.removals -= 1
+
+    # A delayed request may still remove this voter, so no other one may lose its disk yet.
+    cluster.tester.call_later(60, end)

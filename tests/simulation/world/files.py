@@ -17,6 +17,8 @@ from typing import Any
 #: Paths with this start, and descriptors from this number on, are simulated.
 ROOT, FIRST_DESCRIPTOR = "/simulated", 1 << 30
 
+_SECTOR_BYTES = 512
+
 
 @dataclass
 class Inode:
@@ -24,6 +26,16 @@ class Inode:
     born_s: float
     content: bytearray = field(default_factory=bytearray)
     synced: bytes = b""
+    is_unreadable: bool = False
+
+    def flip(self, at: int, chance: random.Random) -> None:
+        """Flip one bit of this byte, durably."""
+        self.content[at] ^= 1 << chance.randrange(8)
+        self.synced = bytes(self.content)
+
+
+#: Called before each "read", "write" and "sync", with the path. It may raise `OSError`.
+FileHook = Callable[[str, str, Inode], None]
 
 
 def _error(number: int, path: object) -> OSError:
@@ -31,7 +43,8 @@ def _error(number: int, path: object) -> OSError:
 
 
 class _OpenFile(io.RawIOBase):
-    def __init__(self, inode: Inode, name: str, descriptor: int, appends: bool) -> None:
+    def __init__(self, files: FileSystem, name: str, descriptor: int, appends: bool) -> None:
+        self._files, inode = files, files._find(descriptor)
         self.name, self._content, self._descriptor = name, inode.content, descriptor
         self._appends, self._at = appends, len(inode.content) if appends else 0
 
@@ -48,12 +61,14 @@ class _OpenFile(io.RawIOBase):
         return self._at
 
     def readinto(self, buffer: Any) -> int:
+        self._files._begin("read", self._descriptor)
         data = self._content[self._at : self._at + len(buffer)]
         buffer[: len(data)] = data
         self._at += len(data)
         return len(data)
 
     def write(self, data: Any) -> int:
+        self._files._begin("write", self._descriptor)
         start = len(self._content) if self._appends else self._at
         self._content += bytes(max(0, start - len(self._content)))
         self._at = start + len(data)
@@ -72,18 +87,38 @@ class FileSystem:
         self._wall = wall
         self.inodes = {ROOT: Inode(stat.S_IFDIR, 0)}  # by path
         self._opened: dict[int, Inode] = {}
+        self.hooks: list[FileHook] = []
+        self._paths: dict[int, str] = {}
         self._flags: dict[int, int] = {}
         self._descriptors = itertools.count(FIRST_DESCRIPTOR)
 
     def lose_power(self, chance: random.Random) -> int:
-        """Keep a random start of each unsynced append. Returns the number of changed files."""
+        """Keep a random start of each unsynced append, and random sectors of an overwrite.
+
+        Returns the number of changed files.
+        """
         unsynced = [each for each in self.inodes.values() if each.content != each.synced]
         for inode in unsynced:
             if inode.content.startswith(inode.synced):
                 size = chance.randrange(len(inode.synced), len(inode.content))
                 inode.synced = bytes(inode.content[:size])
+            elif len(inode.content) == len(inode.synced):
+                inode.synced = b"".join(
+                    (inode.synced if chance.random() < 0.5 else inode.content)[
+                        at : at + _SECTOR_BYTES
+                    ]
+                    for at in range(0, len(inode.content), _SECTOR_BYTES)
+                )
             inode.content = bytearray(inode.synced)
         return len(unsynced)
+
+    def _begin(self, call: str, descriptor: int) -> Inode:
+        inode = self._find(descriptor)
+        if call == "read" and inode.is_unreadable:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        for hook in self.hooks:
+            hook(call, self._paths[descriptor], inode)
+        return inode
 
     def _find(self, path: object) -> Inode:
         found = self._opened.get(path) if isinstance(path, int) else self.inodes.get(str(path))
@@ -106,7 +141,7 @@ class FileSystem:
     ) -> Any:
         if "x" in mode or ("r" not in mode and str(path) not in self.inodes):
             self._create(path, stat.S_IFREG)
-        raw = _OpenFile(self._find(path), str(path), self.open(path), "a" in mode)
+        raw = _OpenFile(self, str(path), self.open(path), "a" in mode)
         if "w" in mode:
             raw.truncate(0)
         if "b" in mode:
@@ -117,14 +152,14 @@ class FileSystem:
         if flags & os.O_CREAT and str(path) not in self.inodes:
             self._create(path, stat.S_IFREG)
         self._opened[descriptor := next(self._descriptors)] = self._find(path)
-        self._flags[descriptor] = flags
+        self._flags[descriptor], self._paths[descriptor] = flags, str(path)
         return descriptor
 
     def pread(self, descriptor: int, size: int, offset: int) -> bytes:
-        return bytes(self._find(descriptor).content[offset : offset + size])
+        return bytes(self._begin("read", descriptor).content[offset : offset + size])
 
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> int:
-        with _OpenFile(self._find(descriptor), "", descriptor, appends=False) as file:
+        with _OpenFile(self, "", descriptor, appends=False) as file:
             file.seek(offset)
             file.write(data)
         if self._flags[descriptor] & os.O_DSYNC:
@@ -132,10 +167,10 @@ class FileSystem:
         return len(data)
 
     def close(self, descriptor: int) -> None:
-        del self._opened[descriptor], self._flags[descriptor]
+        del self._opened[descriptor], self._flags[descriptor], self._paths[descriptor]
 
     def fsync(self, descriptor: int) -> None:
-        inode = self._find(descriptor)
+        inode = self._begin("sync", descriptor)
         inode.synced = bytes(inode.content)
 
     def stat(self, path: object, **_: Any) -> SimpleNamespace:

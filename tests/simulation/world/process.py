@@ -64,6 +64,7 @@ class Process(SocketCalls):
         # The tasks of a killed process must stay referenced, or Python would run their `finally`.
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._busy_until_s: dict[object, float] = {}  # by thread
+        self.blocked_until_s = 0.0
         #: Called after the run.
         self.on_dispose: Callable[[], object] = lambda: None
         self._countdown = 0
@@ -103,6 +104,13 @@ class Process(SocketCalls):
     def resume(self) -> None:
         self.is_paused = not self.is_alive
         self.call_soon(lambda: None)
+
+    def block_threads(self, seconds: float, *only: object) -> None:
+        """Start no new job for this time: in these threads, or in all that have worked before."""
+        until_s = self.scheduler.now_s + seconds
+        self.blocked_until_s = max(self.blocked_until_s, until_s)
+        for thread in only or [each for each in self._busy_until_s if each != "results"]:
+            self._busy_until_s[thread] = max(self._busy_until_s.get(thread, 0), until_s)
 
     def kill(self) -> None:
         """Run no further code of this process, and close its sockets."""

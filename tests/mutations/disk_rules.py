@@ -1,0 +1,66 @@
+"""The rules about files, disks that hang, and copies of disks."""
+
+from mutations.rule import Rule, Seed
+from registry.agent.local import record_file
+from registry.raft.shell.driver import RaftDriver
+from registry.raft.shell.group_commit import GroupCommit
+from registry.raft.shell.leader_snapshots import LeaderSnapshots
+from registry.server.readmission import Readmission
+from registry.server.rpc.addresses import AddressBook
+from registry.server.rpc.network import ServerNetwork
+
+DISK_RULES = {
+    "clone-greeting": Rule(
+        "the greeting of a clone points the links to its original at the clone",
+        [
+            (
+                ServerNetwork._identify,
+                "reason = await",
+                "vars(self.addresses)[hello.server_id] = hello.address\n"
+                "    self.transport.address_changed(hello.server_id)\n"
+                "    reason = await",
+            ),
+            (AddressBook.address_of, "return", "return vars(self).get(server_id) or"),
+            (
+                AddressBook.addresses_of,
+                "found =",
+                "found = [vars(self)[server_id]] if server_id in vars(self) else",
+            ),
+        ],
+        Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer cloned_server"),
+    ),
+    "only-instance": Rule(
+        "a clone keeps running beside its original",
+        [(Readmission.validate_only_instance, "sorted(elsewhere)", "()")],
+        Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer cloned_server"),
+    ),
+    "stranded-reads": Rule(
+        "a leader whose disk hangs keeps its confirmed reads when it steps down",
+        [(RaftDriver._change_role, "self._reads.leadership_lost(self._core.leader_id)", "pass")],
+        Seed(1, "--seconds 10 --servers 3 --engine raft --faults hanging_disk"),
+    ),
+    "deposed-sender": Rule(
+        "a deposed leader goes on sending its snapshot, in the term of that moment",
+        [
+            (RaftDriver._change_role, "self._compaction.leadership_lost()", "pass"),
+            (LeaderSnapshots._new_sending, "leadership.is_over", "False"),
+            (LeaderSnapshots._new_sending, "leadership.term", "self._core.term"),
+        ],
+        Seed(3, "--seconds 20 --servers 3 --engine raft --faults broken_snapshot"),
+    ),
+    "received-snapshots": Rule(
+        "a follower keeps the snapshots that it has installed",
+        [(GroupCommit._complete, "self._compaction.drop_snapshot(ready.snapshot)", "pass")],
+        Seed(0, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
+    ),
+    "record-checksum": Rule(
+        "an agent accepts a registration with a flipped bit",
+        [(record_file._read_line, "if found and", "if False and")],
+        Seed(1, "--seconds 30 --servers 1 --faults damaged_file failing_files"),
+    ),
+    "torn-record": Rule(
+        "an agent takes a torn last registration for damage, and does not start",
+        [(record_file._is_torn, "return", "return False and")],
+        Seed(4, "--seconds 60 --servers 1 --faults torn_write failing_files"),
+    ),
+}
