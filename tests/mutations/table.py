@@ -1,6 +1,7 @@
 """Each rule, the edits that remove it, and what notices that. `make mutations` tries them."""
 
 from mutations.disk_rules import DISK_RULES
+from mutations.restore_rules import RESTORE_RULES
 from mutations.rule import Rule, Seed
 from mutations.state_rules import STATE_RULES
 from registry.agent import identity
@@ -428,3 +429,4 @@ RULES = {
         Seed(0, "--seconds 20 --servers 3 --faults failing_disk"),
     ),
 }
+RULES |= RESTORE_RULES
