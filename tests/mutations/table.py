@@ -38,6 +38,7 @@ _REGRESSION = "raft/test_regressions.py::"
 RULES = {
     **STATE_RULES,
     **DISK_RULES,
+    **RESTORE_RULES,
     "S-2": Rule(
         "the vote is forgotten on becoming a follower within a term",
         [(RaftCore._become_follower, "if term > self.term:", "if True:")],
@@ -429,4 +430,3 @@ RULES = {
         Seed(0, "--seconds 20 --servers 3 --faults failing_disk"),
     ),
 }
-RULES |= RESTORE_RULES
