@@ -10,6 +10,7 @@ RANDOM_RUNS ?= 20
 ENGINES ?= postgres etcd
 ENGINE_ROUNDS ?= 30
 
+REAL_CLOCK_TESTS = -m "not alone" --ignore tests/simulation
 ALONE_TESTS = tests/cluster tests/browser tests/engines
 CHOSEN_ENGINE_TESTS = $(shell grep -l ClusterOnChosenEngine tests/conformance/*.py tests/cluster/*.py)
 
@@ -25,7 +26,7 @@ LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/l
 	plugins/test_collection.py server/login/test_jwt.py state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-lowest constraints check lint types layers format clean \
+.PHONY: help run test test-real-clock test-virtual-clock test-lowest constraints check lint types layers format clean \
 	ui ui-types ui-fresh \
 	simulate mutations crash-campaign catch-up-campaign conformance-campaign failover-campaign \
 	simulation-campaign membership-campaign lock-campaign fuzz-campaign network-campaign disk-campaign \
@@ -69,10 +70,19 @@ run: $(VENV)/.run  ## start a development agent with the example services (stop 
 # A busy machine misses a limit of time now and then. So a test that fails has another try
 # by itself; the first failure stays in the output.
 test: $(VENV)/.test  ## every test; those that measure time come last, one at a time
-	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not alone" \
-		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m "not alone"
+	$(MAKE) --no-print-directory --jobs 2 test-real-clock test-virtual-clock
 	$(BIN)/python -m pytest -m alone $(ALONE_TESTS) \
 		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none -m alone $(ALONE_TESTS)
+
+test-real-clock: $(VENV)/.test
+	$(BIN)/python -m pytest $(PYTEST_ARGS) $(REAL_CLOCK_TESTS) \
+		|| $(BIN)/python -m pytest --last-failed --last-failed-no-failures none $(REAL_CLOCK_TESTS)
+
+# Delays cannot disturb a simulation, so it runs at a low priority while the other tests wait for
+# their agents. It prints its report in one piece, and keeps out of their list of failed tests.
+test-virtual-clock: $(VENV)/.test
+	report=$$(nice $(BIN)/python -m pytest tests/simulation -p no:cacheprovider --timeout=900); \
+		status=$$?; printf '\n%s\n' "$$report"; exit $$status
 
 test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
 	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
