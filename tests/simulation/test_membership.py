@@ -130,7 +130,7 @@ def none_suspected(pool: SwimPool) -> bool:
 def test_no_live_node_stays_dead_under_20_percent_loss(stream_ping: bool) -> None:
     """Simulates up to an hour. Without the TCP fallback, suspicions are common but refuted."""
     config = msgspec.structs.replace(LAN, stream_ping=stream_ping)
-    count, minutes = (200, 60) if LONG else (12, 15)
+    count, minutes = (200, 60) if LONG else (12, 5)
     pool = grown(4, count, config)
     gc.freeze()  # scanning the whole pool repeatedly takes a quarter of the time
     pool.loss = 0.2

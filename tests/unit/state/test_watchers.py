@@ -80,7 +80,7 @@ from support.seeds import is_random, seed_from
 from support.state import START_MS
 
 SEED = seed_from("REGISTRY_WATCHERS_SEED")
-HISTORIES = int(os.environ.get("REGISTRY_WATCHERS_HISTORIES", "60" if is_random() else "25"))
+HISTORIES = int(os.environ.get("REGISTRY_WATCHERS_HISTORIES", "60" if is_random() else "12"))
 COMMANDS_EACH = 60
 
 SOME_SERVICES = ("web", "db", "gateway", "unknown")

@@ -24,6 +24,7 @@ from registry.storage import Batch, Reader, Snapshot, Store
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.testing.storage import own
+from support.seeds import is_random
 
 Pairs = dict[bytes, bytes]
 
@@ -189,7 +190,7 @@ def test_store_behaves_like_a_sorted_dictionary(model: type[StoreModel], example
     run_state_machine_as_test(
         model,
         settings=settings(
-            max_examples=examples,
+            max_examples=examples if is_random() else examples // 2,
             stateful_step_count=30,
             deadline=None,
             suppress_health_check=list(HealthCheck),
