@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 
 import pytest
 import uvloop
@@ -23,7 +24,7 @@ settings.register_profile(
 )
 settings.load_profile("tests")
 
-#: The folders of `tests` with slow files, the slowest first.
+#: The folders with slow files, in `tests` or beside it, the slowest first.
 SLOW = [
     "conformance",
     "browser",
@@ -31,6 +32,8 @@ SLOW = [
     "simulation",
     "clients",
     "cluster",
+    "damage",
+    "security",
     "upgrades",
     "plugins",
     "examples",
@@ -60,11 +63,24 @@ def pytest_configure() -> None:
             signal.signal(number, handler)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from modules and test items, which live until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run slow files first, so that all workers finish at about the same time."""
 
     def rank(item: pytest.Item) -> int:
-        folders = (f"tests/{folder}/" in item.nodeid for folder in SLOW)
+        path = item.nodeid.removeprefix("tests/")
+        folders = (path.startswith(f"{folder}/") for folder in SLOW)
         return next((rank for rank, found in enumerate(folders) if found), len(SLOW))
 
     items.sort(key=rank)

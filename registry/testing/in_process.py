@@ -31,6 +31,7 @@ from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
+from registry.testing.plain_http import plain_client
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 
@@ -104,7 +105,7 @@ async def agent_in_process(
             running = group.create_task(node.run())
             await _serving(node, running)
             url = f"http://127.0.0.1:{loaded.config.ports.http}"
-            async with httpx.AsyncClient(base_url=url, timeout=30, trust_env=False) as http:
+            async with plain_client(url, timeout_s=30) as http:
                 try:
                     yield InProcessAgent(node, http, loaded_plugins, config_dir)
                 finally:

@@ -40,7 +40,8 @@ NONE_YET = re.compile(r"status of 404 .*/v1/(kv|coordinate/node)/")
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[Browser]:
-    program = shutil.which("chromium")
+    # The shell is the same engine without the menus and toolbars, which make each window costly.
+    program = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     if program is None:
         pytest.skip("chromium is not installed")
     with sync_playwright() as playwright:

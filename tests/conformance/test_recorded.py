@@ -61,6 +61,15 @@ ALLOWED = {"enable_script_checks": True, "disable_remote_exec": False}
 # It waits a minute until a token expires, so only the campaign replays it.
 SLOW_AREA = "token-expiry"
 
+# Runs a program of the kit with the YAML parser in C. The default one takes 3 s for the cases.
+WITH_FAST_YAML = """
+import functools, os, runpy, sys, yaml
+yaml.safe_load = functools.partial(yaml.load, Loader=yaml.CSafeLoader)
+del sys.argv[0]
+sys.path[0] = os.path.dirname(sys.argv[0])
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
 pytestmark = [
     pytest.mark.skipif(not KIT.is_dir(), reason=f"the recorded conversations are not at {KIT}"),
     pytest.mark.timeout(300),
@@ -88,7 +97,7 @@ def replay(program: str, *arguments: str) -> str:
     """Run a program of the kit and return its output, which ends with `N passed, N failed`."""
     done = subprocess.run(
         # do not write bytecode beside the kit
-        [sys.executable, "-B", str(KIT / program), *arguments],
+        [sys.executable, "-B", "-c", WITH_FAST_YAML, str(KIT / program), *arguments],
         capture_output=True,
         text=True,
         timeout=280,

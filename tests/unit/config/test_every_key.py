@@ -7,13 +7,14 @@ for example for each request, are in `SHOWN_BY` with the test that shows their e
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import chdir
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
-import certifi
 import pytest
 
 from registry.agent.autopilot import configured_autopilot
@@ -34,6 +35,7 @@ from registry.config.unsupported import REFUSED as REFUSED_KEYS
 from registry.config.web_ui import serves_ui
 from registry.dns.rules import Rules
 from registry.errors import ConfigError
+from support.authorities import FileAuthority
 
 TESTS = Path(__file__).parents[2]
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))
@@ -256,6 +258,15 @@ SHOWN_BY = {
 }
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _beside_an_authority(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Provide the `ca_file` that `load` names."""
+    directory = tmp_path_factory.mktemp("authority")
+    FileAuthority(directory)
+    with chdir(directory):
+        yield
+
+
 def parts(loaded: LoadedConfig) -> dict[str, Any]:
     """Return the settings that the parts of an agent are created with."""
     config = loaded.config
@@ -283,7 +294,7 @@ def load(values: dict[str, Any]) -> LoadedConfig:
         "server": True,
         "data_dir": "/nowhere",
         "ports": {"https": 8501},
-        "ca_file": certifi.where(),
+        "ca_file": "trusted/ca.pem",
         "enable_agent_tls_for_checks": True,
     }
     return load_flags(AgentFlags(values=merged(base, values)), host=HOST)

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
 from registry.config.loading import load_config
 from registry.hooks import ServiceTransform, hookimpl
 from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 from support.local_agent import make_local, make_sync
 from support.manual_clock import ManualClock
@@ -90,7 +90,7 @@ async def test_over_http(plugins: Plugins) -> None:
     facade = make_facade(local=local, plugins=plugins, backend=backend)
     async with (
         serving(facade) as server,
-        httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client,
+        plain_client(f"http://127.0.0.1:{server.port}") as client,
     ):
         body = {"Name": "web"}
         assert (await client.put("/v1/agent/service/register", json=body)).status_code == 200

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from registry.http.server import HttpServer
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 
 
@@ -34,6 +35,6 @@ async def server(serve: Any) -> HttpServer:
 @pytest.fixture
 async def client(server: HttpServer) -> AsyncIterator[httpx.AsyncClient]:
     """A client that sends only the headers that the test sets, and no `Accept-Encoding`."""
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         session.headers.clear()
         yield session

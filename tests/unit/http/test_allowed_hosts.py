@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
 from registry.config.values import AgentConfig, HttpConfig
 from registry.http import allowed_hosts
+from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
 
@@ -21,7 +21,7 @@ BROWSER = {"Accept-Language": "en"}
 
 async def status(serve: Any, method: str, headers: dict[str, str], config: AgentConfig) -> int:
     server = await serve(config=config)
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         session.headers.clear()
         answer = await session.request(method, "/v1/kv/a", headers=headers, content=b"")
     if answer.status_code == 403:

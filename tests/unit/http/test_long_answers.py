@@ -21,6 +21,7 @@ from registry.state.kv import KvSet
 from registry.state.pages import Pages, encode_pages
 from registry.state.sessions import SessionCreate
 from registry.testing.consensus import InstantBackend
+from registry.testing.plain_http import plain_client
 from registry.values.catalog import Check, Service
 
 ROWS = 300
@@ -94,7 +95,7 @@ async def test_a_long_response_is_the_same_as_a_short_one(
         del headers["content-length"], headers["date"]  # gzip may split the body into other blocks
         return response.status_code, response.content, headers
 
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         for url in URLS:
             backend.pages = False
             whole = await answer(client, url)
@@ -121,7 +122,7 @@ async def test_long_summaries_are_made_with_pauses(
 
     monkeypatch.setattr(internal_ui, "summary_json", show_and_tell)
     monkeypatch.setattr(Pace, "step", lambda _: done.append("step"))
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         found = (await client.get("/v1/internal/ui/services")).json()
     assert [each["Name"] for each in found] == ["a", "b", "c"]
     assert done[done.index("summary") :] == ["summary", "step"] * 3

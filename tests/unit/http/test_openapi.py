@@ -27,6 +27,7 @@ from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade
 from support.local_agent import make_local, make_sync
 from support.manual_clock import ManualClock
@@ -154,7 +155,7 @@ async def test_the_document_is_json_and_made_once(
 
 
 async def test_the_whole_document_is_served(server: HttpServer) -> None:
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         assert (await session.get("/v1/openapi.json")).json() == DOCUMENT
 
 

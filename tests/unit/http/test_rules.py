@@ -22,6 +22,7 @@ from registry.server.rpc.calls import Call
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade
 from support.wire import connect
 
@@ -96,7 +97,7 @@ async def test_unprintable_characters_are_rejected(client: httpx.AsyncClient, co
 async def test_unprintable_characters_are_accepted_without_the_filter(serve: Any) -> None:
     server = await serve(config=AgentConfig(disable_http_unprintable_char_filter=True))
     url = f"http://127.0.0.1:{server.port}/v1/kv/x%01y"
-    async with httpx.AsyncClient() as session:
+    async with plain_client() as session:
         assert (await session.put(url, content=b"1")).text == "true"
         assert (await session.get(url + "?raw")).text == "1"
 
@@ -188,7 +189,7 @@ async def test_pretty_indents_by_four_and_ends_the_line(client: httpx.AsyncClien
 
 async def test_a_dev_agent_is_always_pretty(serve: Any) -> None:
     server = await serve(config=AgentConfig(dev_mode=True))
-    async with httpx.AsyncClient() as session:
+    async with plain_client() as session:
         answer = await session.get(f"http://127.0.0.1:{server.port}/v1/status/peers")
     assert answer.text == '[\n    "127.0.0.1:8300"\n]\n'
 
@@ -203,7 +204,7 @@ async def test_configured_headers_are_in_every_response(serve: Any) -> None:
     headers = {"Access-Control-Allow-Origin": "*", "X-Team": "a b"}
     config = AgentConfig(http_config=HttpConfig(response_headers=headers), translate_wan_addrs=True)
     server = await serve(config=config)
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         for path in ("/v1/status/leader", "/v1/nothing", "/v1/kv", "/v1/kv/none"):
             answer = await session.get(path)
             assert answer.headers["Access-Control-Allow-Origin"] == "*"
@@ -213,7 +214,7 @@ async def test_configured_headers_are_in_every_response(serve: Any) -> None:
 
 async def test_blocked_endpoints(serve: Any) -> None:
     server = await serve(config=AgentConfig(http_config=HttpConfig(block_endpoints=("/v1/kv/a",))))
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         answer = await session.get("/v1/kv/ab")
         assert (answer.status_code, answer.text) == (
             403,
@@ -226,7 +227,7 @@ async def test_blocked_endpoints(serve: Any) -> None:
 async def test_writers_may_be_restricted_to_networks(serve: Any, network: str, status: int) -> None:
     http_config = HttpConfig(allow_write_http_from=(network,))
     server = await serve(config=AgentConfig(http_config=http_config))
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         answer = await session.put("/v1/kv/a", content=b"1")
         assert answer.status_code == status
         if status == 403:
@@ -237,7 +238,7 @@ async def test_writers_may_be_restricted_to_networks(serve: Any, network: str, s
 async def test_a_writer_cannot_claim_another_address(serve: Any) -> None:
     http_config = HttpConfig(allow_write_http_from=("10.0.0.0/8",))
     server = await serve(config=AgentConfig(http_config=http_config))
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         answer = await session.delete("/v1/kv/a", headers={"X-Forwarded-For": "10.0.0.1"})
     assert answer.status_code == 403
 
@@ -289,7 +290,7 @@ async def test_exceptions_of_handlers_become_responses(
 ) -> None:
     request_pipeline = RequestPipeline(make_facade(), Router([_table(problem)]))
     server = await serve(server={"request_pipeline": request_pipeline})
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as session:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         answer = await session.get("/v1/fails")
         assert (answer.status_code, answer.text) == (status, text)
         assert (await session.get("/v1/works")).json() == "yes"

@@ -6,14 +6,13 @@ import asyncio
 import time
 from typing import Any
 
-import httpx
-
 from registry.http.server import HttpServer
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
 from registry.state.level import RaiseLevel
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
+from registry.testing.plain_http import plain_client
 from support.servers import until
 
 
@@ -21,7 +20,7 @@ async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
     backend = InstantBackend()
     server: HttpServer = await serve(backend=backend)
     await backend.write(RaiseLevel(to=3))
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         await client.put("/v1/kv/a", content="1")
         ((index, ms),) = (await client.get("/v1/internal/ui/times")).json()
     assert index == 1
@@ -30,7 +29,7 @@ async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
 
 async def test_the_overview_has_flapping_checks_and_pending_restarts(serve: Any) -> None:
     server: HttpServer = await serve(pending_restart=("ports.http",))
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         for number in range(6):
             status = ("passing", "critical")[number % 2]
             check = {"Name": "Web", "CheckID": "web", "Status": status}
@@ -48,7 +47,7 @@ async def test_the_overview_has_flapping_checks_and_pending_restarts(serve: Any)
 async def test_requests_that_wait_for_a_lock_are_counted(serve: Any) -> None:
     backend = InstantBackend()
     server: HttpServer = await serve(backend=backend)
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         await client.put("/v1/catalog/register", json={"Node": "n", "Address": "10.0.0.1"})
         body = {"Node": "n", "Checks": []}
         session = (await client.put("/v1/session/create", json=body)).json()["ID"]
@@ -83,7 +82,7 @@ async def test_replication_progress_of_each_server(serve: Any) -> None:
         True, 0, (ahead, behind), term=7, commit_index=100
     )
     server: HttpServer = await serve(backend=backend)
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         found = (await client.get("/v1/internal/ui/cluster")).json()
     assert (found["Leader"], found["Term"]) == ("a", 7)
     keys = ("Name", "CommitIndex", "AppliedIndex", "LagEntries", "LastContactMs", "Version")

@@ -13,6 +13,7 @@ import pytest
 
 from registry.config.values import AgentConfig, HttpConfig
 from registry.http.ui import files as ui_files
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 
 PAGE = '<!doctype html><base href="/ui/"><script src="assets/main-Ab12_-xy.js"></script>'
@@ -36,7 +37,7 @@ async def browser(**settings: Any) -> AsyncIterator[httpx.AsyncClient]:
     config = AgentConfig(node_name="node1", **settings)
     async with (
         serving(make_facade(config=config)) as server,
-        httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client,
+        plain_client(f"http://127.0.0.1:{server.port}") as client,
     ):
         yield client
 

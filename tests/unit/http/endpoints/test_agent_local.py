@@ -13,6 +13,7 @@ from registry.agent.local.state import LocalState
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
 from registry.testing.consensus import InstantBackend
+from registry.testing.plain_http import plain_client
 from support.local_agent import make_local, make_sync
 from support.manual_clock import ManualClock
 
@@ -42,7 +43,7 @@ async def api(
 ) -> AsyncIterator[httpx.AsyncClient]:
     plugins = Plugins.load()
     server = await serve(local=local, plugins=plugins, backend=backend)
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}/v1") as client:
+    async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:
         yield client
 
 
@@ -237,7 +238,7 @@ async def test_script_checks_are_rejected_unless_enabled(serve: Serve, clock: Ma
     local = make_local(clock, enable_script_checks=False, enable_local_script_checks=True)
     plugins = Plugins()
     server = await serve(local=local, plugins=plugins)
-    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}/v1") as api:
+    async with plain_client(f"http://127.0.0.1:{server.port}/v1") as api:
         body = {"Name": "c", "Args": ["true"], "Interval": "10s"}
         assert await put(api, "/agent/check/register", body) == (
             500,

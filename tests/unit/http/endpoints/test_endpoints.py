@@ -36,6 +36,7 @@ from registry.server.rpc.calls import AutopilotCall, FactsCall, ServerFacts
 from registry.state import kv
 from registry.storage.store import Batch
 from registry.testing.consensus import InstantBackend
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import OneMember
 from registry.values.coordinates import Coordinate
 from registry.watch_views import event_index
@@ -44,7 +45,7 @@ from support.wire import connect, until
 
 
 def session_of(server: HttpServer) -> httpx.AsyncClient:
-    return httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}")
+    return plain_client(f"http://127.0.0.1:{server.port}")
 
 
 # The agent

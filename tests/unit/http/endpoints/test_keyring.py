@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from registry.http.server import HttpServer
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import OneMember
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
@@ -49,7 +50,7 @@ Serve = Callable[..., Awaitable[HttpServer]]
 
 async def ask(server: HttpServer, method: str, **request: Any) -> httpx.Response:
     url = f"http://127.0.0.1:{server.port}/v1/operator/keyring"
-    async with httpx.AsyncClient() as session:
+    async with plain_client() as session:
         return await session.request(method, url, **request)
 
 

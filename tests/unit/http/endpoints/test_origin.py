@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import httpx
 import pytest
 
 from registry.state.base import Command, WriteOrigin
 from registry.testing.consensus import InstantBackend
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 
 
@@ -28,7 +28,7 @@ async def writes(wants_origin: bool, query: str) -> list[WriteOrigin | None]:
     facade = make_facade(backend=backend, wants_origin=wants_origin)
     async with (
         serving(facade) as server,
-        httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client,
+        plain_client(f"http://127.0.0.1:{server.port}") as client,
     ):
         answers = [
             await client.put(f"/v1/kv/a{query}", content=b"1"),
@@ -56,7 +56,7 @@ async def test_origin(wants_origin: bool, query: str, expected: WriteOrigin | No
 async def test_a_too_long_reason_is_rejected() -> None:
     async with (
         serving(make_facade()) as server,
-        httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as client,
+        plain_client(f"http://127.0.0.1:{server.port}") as client,
     ):
         answer = await client.put("/v1/kv/a?reason=" + "x" * 1025, content=b"1")
         assert (answer.status_code, answer.text) == (400, "reason is longer than 1024 characters")

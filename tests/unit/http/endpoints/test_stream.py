@@ -12,7 +12,6 @@ import random
 from collections.abc import AsyncIterator
 from typing import Any, TypeVar
 
-import httpx
 import pytest
 
 from registry.errors import NoLeader
@@ -29,6 +28,7 @@ from registry.state.machine import encode_command
 from registry.state.recent import RecentChanges
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
+from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade
 from registry.values.catalog import Service
 from support.mirror import Mirror
@@ -337,7 +337,7 @@ async def test_invalid_requests(backend: InstantBackend, query: str, text: str) 
 async def test_streams_end_when_the_server_drains(serve: Any) -> None:
     server = await serve()
     url = f"http://127.0.0.1:{server.port}/v1/stream?topic=services"
-    async with httpx.AsyncClient() as session, session.stream("GET", url) as response:
+    async with plain_client() as session, session.stream("GET", url) as response:
         pieces = response.aiter_raw()
         while b"event: ready" not in await anext(pieces):
             pass
