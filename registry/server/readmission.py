@@ -13,7 +13,7 @@ cases consensus starts silent (`registry.raft.shell.startup`), and this module e
   removes the earlier server with this id. Then this server joins as a new learner.
 
 A copy that is started beside its original stops with an error. Only the copy stops: an original is
-never silent.
+never silent. A copy that cannot reach its original stays silent while gossip lists that as alive.
 """
 
 from __future__ import annotations
@@ -96,7 +96,9 @@ class Readmission(Inquiry):
     async def round(self) -> bool:
         consensus = self.consensus
         answers = await self._ask_all()
-        await self.validate_only_instance(answers.values())
+        if unreached := await self.validate_only_instance(answers.values()):
+            self._log_reason(f"gossip lists its original as alive at {' '.join(unreached)}")
+            return False
         found = promised(consensus.server_id, consensus.configuration, answers)
         if isinstance(found, str):
             self._log_reason(found)
@@ -128,20 +130,27 @@ class Readmission(Inquiry):
         members = {answer.server_id for answer in answers if answer.peers}
         await self.remove(next(s.rpc_address for s in self.servers() if s.id in members))
 
-    async def validate_only_instance(self, answers: Iterable[PeersAnswer]) -> None:
-        """Raise `StorageError` if another process runs with this server's id."""
+    async def validate_only_instance(self, answers: Iterable[PeersAnswer]) -> list[str]:
+        """Raise `StorageError` if another process runs with this server's id.
+
+        Returns the addresses at which gossip lists such a process, but which do not answer.
+        """
         own_id = self.consensus.server_id
         known = (server for answer in answers for server in answer.candidates)
         elsewhere = {s.address for s in known if s.id == own_id and s.address != self.address}
+        unreached = []
         for address in sorted(elsewhere):
             # Gossip is slow to notice that a server has moved, so only an answer from there counts.
             twin = await self._ask_one(address)
-            if twin is not None and twin.server_id == own_id:
+            if twin is None:
+                unreached.append(address)
+            elif twin.server_id == own_id:
                 raise StorageError(
                     f"this server has the same id as {twin.node} at {address}, which is running: "
                     f"its data directory is a copy; empty it to join as a new server, or stop "
                     f"{twin.node} to take its place"
                 )
+        return unreached
 
     async def _ask_all(self) -> dict[str, PeersAnswer]:
         """Ask at the addresses in the Raft configuration and at those in gossip."""

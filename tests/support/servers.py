@@ -54,7 +54,7 @@ class _Server(Server):
                 node_id=server.id,
                 address="127.0.0.1",
                 port=8301,
-                rpc_port=8300,
+                rpc_port=int(server.address.rpartition(":")[2]),
                 datacenter=DATACENTER,
             )
             for server in self.driver.configuration.servers

@@ -14,9 +14,9 @@ from simulation.checks.recovery import Recovery
 from simulation.cluster.agent import DATA_DIR, Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.store import StoreDisk
+from simulation.faults.links import CUT
 from simulation.faults.members import name_the_others
 from simulation.world.files import FileSystem
-from simulation.world.network import LinkFault
 
 
 async def failing_disk(cluster: Cluster) -> None:
@@ -94,7 +94,7 @@ async def damaged_table(cluster: Cluster) -> None:
 async def cloned_server(cluster: Cluster) -> None:
     """A drill. A copy starts beside its original. It must end, and the original must stay.
 
-    A copy that cannot find its original takes its place, so the cluster has to be healthy.
+    A copy replaces an original that gossip has declared dead, so the cluster has to be healthy.
     """
     if not (original := _dispensable_server(cluster)):
         return
@@ -114,12 +114,11 @@ async def cloned_server(cluster: Cluster) -> None:
         inode.born_s = clone.wall()
     refused, removed = asyncio.Event(), cluster.scheduler.counts["voter removed"]
     clone.remedies[f"same id as {original.name} at {original.ip}:"] = refused.set
-    # With a delay, the copy has time to join the gossip pool before it finds the original.
-    delay = LinkFault(delay_s_max=cluster.chance.choice((0, 0.05)))
-    with cluster.network.disturbed([(clone, original)], delay):
-        clone.start()
-        if not await is_set_within(refused, 60):
-            cluster.fail("clone", f"a copy runs beside {original.name}")
+    clone.start()
+    with cluster.network.disturbed([(clone, original)], CUT):
+        await asyncio.sleep(cluster.chance.choice((0, 0.1, 5)))
+    if not await is_set_within(refused, 60):
+        cluster.fail("clone", f"a copy runs beside {original.name}")
     clone.crash(loses_power=False)
     if cluster.chance.random() < 0.2:
         await asyncio.sleep(60)  # gossip declares the copy dead, and autopilot cleans up

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from registry.errors import StorageError
 from registry.raft.messages import Configuration, LogPosition, Peer
@@ -96,6 +98,16 @@ def test_a_server_of_a_new_cluster_is_not_a_former_one() -> None:
     joined = PeersAnswer("c", "", False, (Peer("a", "a:1"),), ())
     assert not is_former("a", "run 1", [joined, listed])
     assert not is_former("x", "run 3", [listed])
+
+
+async def test_a_copy_waits_while_gossip_lists_an_original_that_it_cannot_reach() -> None:
+    peers = Peer("a", "a:8300"), Peer("b", "b:8300")
+    consensus = Mock(server_id="a", configuration=Configuration(peers, 1), take_part=AsyncMock())
+    leader = answer("b", 3, (2, 9), leads=True)
+    ask = AsyncMock(side_effect=[replace(leader, candidates=peers), TimeoutError, leader])
+    copy = Readmission(address="copy:8300", consensus=consensus, servers=list, ask=ask, remove=ask)
+    assert [await copy.round(), await copy.round()] == [False, True]
+    consensus.take_part.assert_awaited_once()
 
 
 @pytest.fixture
