@@ -330,12 +330,15 @@ class Autopilot:
         The promotion comes first, because it can make a removal safe.
         """
         try:
-            now, due = self.monotonic(), promotions(self.outlook(), self._since)
+            before = self.outlook()
+            now, due = self.monotonic(), promotions(before, self._since)
             if ready := [server_id for server_id, at in due.items() if at <= now]:
                 index = self.consensus.configuration.index
                 await self.consensus.change_configuration(Promote(id=ready[0], based_on=index))
                 logger.info("promoted a server to voter: server=%s", ready[0])
-            removal = next_removal(self.outlook())
+            # After its promotion, a replacement looks like a voter that has moved.
+            late = (s.id for s in before.configuration.servers if _may_come_back(before, s))
+            removal = next_removal(msgspec.structs.replace(self.outlook(), recent=frozenset(late)))
             if removal is not None:
                 await self._remove(removal)
         except (NotLeader, StorageError):

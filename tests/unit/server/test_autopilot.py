@@ -364,6 +364,15 @@ class TestPruning:
         await some.autopilot.act()
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
+    async def test_with_min_quorum_a_lost_disk_is_removed_after_the_promotion(self) -> None:
+        some = cluster("abc", "x")
+        some.settings = settings(min_quorum=3)
+        del some.pool.by_name["c"]
+        some.pool.put(server_member("x", address="c"))
+        await some.spend(12)
+        await some.autopilot.act()
+        assert [type(each) for each in some.changes] == [Promote, Remove]
+
     async def test_a_peer_that_left_gossip_is_removed(self) -> None:
         some = cluster("abc")
         some.member("c", LEFT)
