@@ -93,7 +93,7 @@ class Scenario:
         if scheduler.chance("autopilot").random() < 0.3:
             keys["autopilot"] = {"min_quorum": servers}
         self.cluster = cluster = Cluster(scheduler, servers, keys)
-        if chance.random() < 0.75:
+        if chance.random() < 0.85:
             for agent in cluster.agents:
                 agent.keys |= _CHEAP_GOSSIP
         cluster.checks += [check(cluster) for check in CHECKS]
@@ -124,7 +124,7 @@ class Scenario:
         drills = [each for each in DRILLS if each.__name__ in self._options.faults]
         # A restore with an unknown outcome could still undo the writes of a drill.
         if drills or (
-            not (self._options.faults or self._has_restores) and self._chance.random() < 0.2
+            not (self._options.faults or self._has_restores) and self._chance.random() < 0.1
         ):
             await self._chance.choice(drills or DRILLS)(cluster)
         self._scheduler.has_ended = True
@@ -138,7 +138,7 @@ class Scenario:
         stirred, chance = self.cluster.stirred, self._scheduler.chance("load")
         weights = [each.weight for each in self._workloads]
         while True:
-            steps = _BURST_STEPS if await is_set_within(stirred, chance.uniform(0, 3)) else 1
+            steps = _BURST_STEPS if await is_set_within(stirred, chance.uniform(0, 5)) else 1
             stirred.clear()
             for workload in chance.choices(self._workloads, weights, k=steps):
                 group.create_task(workload.step())

@@ -44,4 +44,6 @@ class Recovery(Check):
                 return f"{server.name} is no voter"
             if server.driver.applied_index < index:
                 return f"{server.name} has not applied entry {index}"
+        if len(listed := leader.driver.configuration.servers) > len(self.cluster.servers):
+            return f"a dead server is still listed: {listed}"
         return "".join([await self._write_error(agent) for agent in self.cluster.agents])

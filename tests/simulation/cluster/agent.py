@@ -74,6 +74,7 @@ class Agent(Host):
     server: Server
     driver: RaftDriver
     _driver_process: Process | None = None
+    _has_node = False  # right after a start, `node` is still that of the earlier process
     feature_level = FEATURE_LEVEL
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
@@ -88,7 +89,7 @@ class Agent(Host):
 
     @property
     def is_running(self) -> bool:
-        return not self.process.is_paused and hasattr(self, "node") and self.node.running.is_set()
+        return self._has_node and not self.process.is_paused and self.node.running.is_set()
 
     @property
     def has_consensus(self) -> bool:
@@ -101,7 +102,7 @@ class Agent(Host):
         return any(each.id == server_id and each.status is MemberStatus.ALIVE for each in members)
 
     def start(self) -> None:
-        self.has_power = True
+        self.has_power, self._has_node = True, False
         self.process = Process(self)
         self.task = self.process.spawn(self._supervise())
 
@@ -127,7 +128,7 @@ class Agent(Host):
     async def _run(self) -> None:
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
         self.node = _ObservedNode(_startup(json.dumps(keys)), _FRONT_ENDS, LogTap())
-        self.node.agent = self
+        self.node.agent, self._has_node = self, True
         # The garbage collector cannot see the cycle through kept answers and their metrics.
         self.process.on_dispose = self.node._metrics.collectors.clear
         try:

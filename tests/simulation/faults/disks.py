@@ -159,9 +159,6 @@ def _crash(server: Agent) -> list[Agent]:
 
 @asynccontextmanager
 async def _losing_disk(cluster: Cluster, server: Agent) -> AsyncIterator[None]:
-    async def error() -> str:
-        return "" if _is_whole(cluster) else f"the cluster has not taken {server.name} back"
-
     cluster.lacks_disk = True
     # The worst case: only this server and another one have the last writes, and the third server
     # returns before that other one.
@@ -183,5 +180,11 @@ async def _losing_disk(cluster: Cluster, server: Agent) -> AsyncIterator[None]:
         await cluster.linger()
         name_the_others(cluster, each)
         each.start()
-    await cluster.within(600, "recovery", error)  # other faults continue meanwhile
-    cluster.lacks_disk = False
+    cluster.tester.spawn(_end_loss(cluster))
+
+
+async def _end_loss(cluster: Cluster) -> None:
+    """Other faults may delay this without limit. After them, `Recovery` demands it."""
+    while cluster.lacks_disk:
+        await asyncio.sleep(0.5)
+        cluster.lacks_disk = not _is_whole(cluster)
