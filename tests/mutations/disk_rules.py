@@ -1,10 +1,13 @@
 """The rules about files, disks that hang, and copies of disks."""
 
 from mutations.rule import Rule, Seed
+from registry.agent import identity
 from registry.agent.local import record_file
+from registry.agent.node import AgentNode
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
+from registry.raft.shell.startup import CoreStartup
 from registry.server.readmission import Readmission
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.network import ServerNetwork
@@ -62,5 +65,28 @@ DISK_RULES = {
         "an agent takes a torn last registration for damage, and does not start",
         [(record_file._is_torn, "return", "return False and")],
         Seed(4, "--seconds 60 --servers 1 --faults torn_write failing_files"),
+    ),
+    "sync": Rule(
+        "group commit does not reach the disk",
+        [(GroupCommit._sync, "self._parts.store.sync()", "pass")],
+        Seed(0, "--seconds 20 --faults crash_all --engine raft"),
+    ),
+    "wiped-id": Rule(
+        "a server with a wiped store votes under its old id",
+        [(identity.server_id, "str(uuid.uuid4())", "node_id(data_dir)")],
+        Seed(0, "--seconds 30 --servers 3 --engine raft --faults wiped_disk"),
+    ),
+    "copied-disk": Rule(
+        "a server that returns from a backup votes at once",
+        [(CoreStartup._may_have_forgotten, "bool(others)", "False")],
+        Seed(0, "--seconds 30 --servers 3 --engine raft --faults older_disk"),
+    ),
+    "zombie": Rule(
+        "an agent goes on after its consensus has ended",
+        [
+            (AgentNode._fail, "self.failure is None", "False"),
+            (AgentNode._run_role, "raise", "return"),
+        ],
+        Seed(0, "--seconds 20 --servers 3 --faults failing_disk"),
     ),
 }

@@ -65,4 +65,9 @@ RESTORE_RULES = {
         [(StateMachine.preparation, "work(pace)", "pass")],
         Seed(0, "--seconds 1 --servers 3 --faults big_tree"),
     ),
+    "restore-index": Rule(
+        "a restore does not raise the indexes",
+        [(Restores.switch, "offset=floor - log_index, floor=floor", "offset=0, floor=0")],
+        Seed(0, "--seconds 1 --faults restore"),
+    ),
 }

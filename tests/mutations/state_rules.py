@@ -4,12 +4,13 @@ from mutations.rule import Rule, Seed
 from registry.dns.records import is_critical
 from registry.server.expiry import SessionTimers
 from registry.server.leader import LeaderDuties
-from registry.server.reading.reads import Reads
+from registry.server.reading.reads import Reads, is_fresh_enough
 from registry.server.rpc.forwarding import Forwarding
 from registry.state import kv, locks, sessions
 from registry.state.catalog.commands import set_check
 from registry.state.catalog.lookup import instances_index
 from registry.state.catalog.queries import NodeServices
+from registry.state.machine import StateMachine
 from registry.state.mesh import entries
 from registry.state.txn import Txn
 
@@ -104,5 +105,44 @@ STATE_RULES = {
         "a follower repeats a write whose answer was lost",
         [(Forwarding.to_leader, "if not call.repeatable:", "if False:")],
         "server/rpc/test_forwarding.py::test_a_write_with_a_lost_answer_is_not_repeated",
+    ),
+    "lock-delay": Rule(
+        "a lock is free as soon as its session ends",
+        [(sessions.end_session, "delay_ms > 0", "False")],
+        Seed(0, "--seconds 1"),
+    ),
+    "first-contact": Rule(
+        "a server that never heard a leader answers stale reads",
+        [(is_fresh_enough, "NEVER_MS - 1", "NEVER_MS")],
+        Seed(5, "--seconds 20 --faults crash_all"),
+    ),
+    "session-ttl": Rule(
+        "a session ends before its TTL",
+        [
+            (SessionTimers.end_after, "+ seconds", "+ seconds / 4"),
+            (sessions._was_renewed, "raw is not None", "False"),
+        ],
+        Seed(1, "--seconds 10"),
+    ),
+    "expiry-groups": Rule(
+        "sessions that are due together end one by one",
+        [(SessionTimers._take_due, ">= GROUP_MAX", ">= 1")],
+        Seed(0, "--seconds 1 --servers 1 --engine raft"),
+    ),
+    "wait-first": Rule(
+        "a blocking read yields after it has read, and registers only then",
+        [
+            (
+                Reads.read,
+                "has_slept = True",
+                "has_slept = True; await asyncio.sleep(0.002); waiter.event.clear()",
+            )
+        ],
+        Seed(0, "--seconds 10"),
+    ),
+    "leader-time": Rule(
+        "each server applies commands with its own wall clock",
+        [(StateMachine._apply_command, "command.now_ms", "int(__import__('time').time() * 1000)")],
+        Seed(0, "--seconds 10"),
     ),
 }

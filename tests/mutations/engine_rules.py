@@ -1,0 +1,43 @@
+"""The rules of log engines and of migrations."""
+
+from mutations.rule import Rule, Seed
+from registry.raft.logged.calls import EngineCalls
+from registry.raft.logged.holder import ClaimHolder
+from registry.raft.shell.leader_snapshots import LeaderSnapshots
+from registry.testing.memory_engine import LogInMemory
+
+_APPEND_RULE = "(epoch, first) != (self.epoch, self.end + 1)"
+
+ENGINE_RULES = {
+    "fencing": Rule(
+        "the engine takes appends of an old epoch",
+        [(LogInMemory.append, _APPEND_RULE, "first != self.end + 1")],
+        Seed(0, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+    ),
+    "position": Rule(
+        "the engine takes an append twice",
+        [(LogInMemory.append, _APPEND_RULE, "epoch != self.epoch")],
+        Seed(2, "--seconds 20 --servers 3 --engine etcd"),
+    ),
+    "seal-snapshot": Rule(
+        "a pre-candidate sends no snapshot to a voter that missed the seal",
+        [
+            (
+                LeaderSnapshots.send_to,
+                "in peers:",
+                "in peers if self._core.role is RaftRole.LEADER else ():",
+            )
+        ],
+        Seed(0, "--seconds 1 --faults missed_seal"),
+    ),
+    "lease-end": Rule(
+        "a leader answers reads after its claim has expired",
+        [(ClaimHolder.lease_index, "self._replica.now >= self._lease_until", "False")],
+        Seed(1, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+    ),
+    "read-confirmation": Rule(
+        "a consistent read does not ask the engine",
+        [(EngineCalls._exchange, "not await self._read()", "True")],
+        Seed(1, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+    ),
+}

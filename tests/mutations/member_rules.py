@@ -1,0 +1,77 @@
+"""The rules about voters, addresses, versions and strangers."""
+
+from mutations.rule import Rule, Seed
+from registry.agent.gossip.joining import retry_pauses
+from registry.raft.membership import next_configuration
+from registry.server.autopilot import next_removal
+from registry.server.members import validate_level
+from registry.server.reconcile import Reconciler
+from registry.server.rpc.addresses import AddressBook
+from registry.server.rpc.confirmation import Confirmation
+from registry.server.rpc.network import ServerNetwork
+from registry.server.rpc.raft_transport import RpcTransport
+
+MEMBER_RULES = {
+    "single-removal": Rule(
+        "one change removes two voters",
+        [(next_configuration, "others if changed", "(others[1:] or others) if changed")],
+        Seed(0, "--seconds 20 --faults removal"),
+    ),
+    "moved-servers": Rule(
+        "Raft dials only the addresses in its configuration",
+        [(AddressBook.addresses_of, "gossiped, ", "")],
+        Seed(0, "--seconds 20 --servers 3 --engine raft --faults new_addresses"),
+    ),
+    "moved-voters": Rule(
+        "the leader removes a voter that has moved, to add it again as a learner",
+        [
+            (
+                Reconciler._change_raft,
+                "if reason :=",
+                "if isinstance(change, ChangeAddress) and change.id != self.facts.node_id:\n"
+                "        change = Remove(id=change.id, based_on=change.based_on)\n"
+                "    elif reason :=",
+            )
+        ],
+        Seed(1, "--seconds 15 --servers 3 --faults swapped_addresses"),
+    ),
+    "greeting-address": Rule(
+        "a greeting points the link to a peer at the address that it names",
+        [
+            (
+                ServerNetwork.__init__,
+                "admit = partial(hello_error, self.hello)",
+                "def admit(hello):\n"
+                "        self.addresses.connected(hello.server_id, hello.address)\n"
+                "        self.transport.address_changed(hello.server_id)\n"
+                "        return hello_error(self.hello, hello)",
+            )
+        ],
+        Seed(0, "--seconds 15 --servers 3 --faults impostor"),
+    ),
+    "early-join": Rule(
+        "a first join that comes too early waits for the whole retry_interval",
+        [(retry_pauses, "waited_s + pause_s < interval_s", "False")],
+        Seed(0, "--seconds 1 --servers 1 --faults late_start"),
+    ),
+    "min-quorum": Rule(
+        "autopilot removes dead voters below min_quorum",
+        [(next_removal, "outlook.settings.min_quorum", "0")],
+        Seed(2, "--seconds 15 --servers 3 --faults wiped_disk"),
+    ),
+    "feature-level": Rule(
+        "the leader proposes commands that an older server does not know",
+        [(validate_level, "member.feature_level < level", "False")],
+        Seed(0, "--seconds 1 --engine raft --faults old_start"),
+    ),
+    "forged-leave": Rule(
+        "gossip alone removes a server that still answers",
+        [(Confirmation.change_error, '"it still answers"', "None")],
+        Seed(0, "--seconds 1 --servers 3 --faults forged_gossip"),
+    ),
+    "stranger": Rule(
+        "a server takes Raft messages from any caller that names a peer",
+        [(RpcTransport.receive_notice, "not caller.is_identified", "False")],
+        Seed(0, "--seconds 20 --servers 3 --engine raft --faults impostor"),
+    ),
+}
