@@ -10,12 +10,14 @@ from pathlib import Path
 
 import pytest
 
-#: The short form runs until each of these has happened.
+#: Each of these must happen in the short form. Rarer events depend too much on chance.
 EVENTS = [
     *("leader on raft", "leader on postgres", "leader on etcd", "fault at a seal"),
     *("power lost", "paused", "packet lost", "unsynced batches lost", "snapshot installed"),
     *("engine read refused", "engine append reply lost", "engine trimmed"),
     *("states compared", "reads checked", "inserts checked", "services resolved"),
+    *("address changed", "disk hangs", "ended by its disk", "raft message duplicated", "upgraded"),
+    *("restore under load 200", "commits checked", "dns compared", "stale watches answered"),
 ]
 
 
@@ -27,10 +29,13 @@ def simulate(line: str, *more: str, hash_seed: int = 1, status: int = 0) -> str:
     return ended.stdout
 
 
-def test_agents_survive_faults_and_a_run_replays() -> None:
-    output = simulate("--seeds 0-60 --servers 3 --digests --until", *EVENTS)
-    line, seed = re.findall(r"(seed (\d+) digest \w+)", output)[-1]
-    replay = simulate(f"--seeds {seed} --servers 3 --digests --logs debug", hash_seed=2)
+@pytest.mark.timeout(900)
+def test_agents_survive_200_short_runs_and_the_last_one_replays() -> None:
+    output = simulate("--seeds 0-199 --seconds 2 --digests --counts")
+    assert "200 seeds, 0 failed" in output
+    assert [event for event in EVENTS if f" {event}\n" not in output] == []
+    (line,) = re.findall(r"seed 199 digest \w+", output)
+    replay = simulate("--seeds 199 --seconds 2 --digests --logs debug", hash_seed=2)
     assert line in replay
     assert "s1 INFO raft role is" in replay
 
