@@ -40,7 +40,7 @@ DISK_RULES = {
     "stranded-reads": Rule(
         "a leader whose disk hangs keeps its confirmed reads when it steps down",
         [(RaftDriver._change_role, "self._reads.leadership_lost(self._core.leader_id)", "pass")],
-        Seed(1, "--seconds 10 --servers 3 --engine raft --faults hanging_disk"),
+        Seed(2, "--seconds 10 --servers 3 --engine raft --faults hanging_disk"),
     ),
     "deposed-sender": Rule(
         "a deposed leader goes on sending its snapshot, in the term of that moment",
@@ -64,7 +64,7 @@ DISK_RULES = {
     "torn-record": Rule(
         "an agent takes a torn last registration for damage, and does not start",
         [(record_file._is_torn, "return", "return False and")],
-        Seed(4, "--seconds 60 --servers 1 --faults torn_write failing_files"),
+        Seed(1, "--seconds 60 --servers 1 --faults torn_write failing_files"),
     ),
     "sync": Rule(
         "group commit does not reach the disk",
@@ -79,7 +79,7 @@ DISK_RULES = {
     "copied-disk": Rule(
         "a server that returns from a backup votes at once",
         [(CoreStartup._may_have_forgotten, "bool(others)", "False")],
-        Seed(0, "--seconds 30 --servers 3 --engine raft --faults older_disk"),
+        Seed(1, "--seconds 30 --servers 3 --engine raft --faults older_disk"),
     ),
     "zombie": Rule(
         "an agent goes on after its consensus has ended",

@@ -12,12 +12,12 @@ ENGINE_RULES = {
     "fencing": Rule(
         "the engine takes appends of an old epoch",
         [(LogInMemory.append, _APPEND_RULE, "first != self.end + 1")],
-        Seed(0, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+        Seed(3, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
     ),
     "position": Rule(
         "the engine takes an append twice",
         [(LogInMemory.append, _APPEND_RULE, "epoch != self.epoch")],
-        Seed(2, "--seconds 20 --servers 3 --engine etcd"),
+        Seed(10, "--seconds 20 --servers 3 --engine etcd"),
     ),
     "seal-snapshot": Rule(
         "a pre-candidate sends no snapshot to a voter that missed the seal",
@@ -33,11 +33,11 @@ ENGINE_RULES = {
     "lease-end": Rule(
         "a leader answers reads after its claim has expired",
         [(ClaimHolder.lease_index, "self._replica.now >= self._lease_until", "False")],
-        Seed(1, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+        Seed(0, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
     ),
     "read-confirmation": Rule(
         "a consistent read does not ask the engine",
         [(EngineCalls._exchange, "not await self._read()", "True")],
-        Seed(1, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
+        Seed(9, "--seconds 10 --servers 3 --engine etcd --faults expired_claim"),
     ),
 }

@@ -15,7 +15,7 @@ MEMBER_RULES = {
     "single-removal": Rule(
         "one change removes two voters",
         [(next_configuration, "others if changed", "(others[1:] or others) if changed")],
-        Seed(0, "--seconds 20 --faults removal"),
+        Seed(2, "--seconds 20 --faults removal"),
     ),
     "moved-servers": Rule(
         "Raft dials only the addresses in its configuration",

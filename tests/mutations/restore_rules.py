@@ -12,7 +12,7 @@ RESTORE_RULES = {
     "restore-foreign-index": Rule(
         "indexes stay below those in the backup of another cluster",
         [(Restores.switch, "command.highest_index + 1, ", "")],
-        Seed(0, "--seconds 20 --restores yes --faults transfer"),
+        Seed(1, "--seconds 20 --restores yes --faults transfer"),
     ),
     "restore-leftovers": Rule(
         "a restore keeps the keys that its backup does not have",
@@ -26,7 +26,7 @@ RESTORE_RULES = {
             (StateMachine._apply_command, "return self._failed(entry, error)", "raise"),
             (prepare_restore, "return OUTDATED", "return command"),  # the command that raised
         ],
-        Seed(0, "--seconds 30 --faults extreme_commands"),
+        Seed(4, "--seconds 30 --faults extreme_commands"),
     ),
     "wrong-rows": Rule(
         "a restore verifies only the checksums",

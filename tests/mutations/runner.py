@@ -93,7 +93,7 @@ def main() -> int:
     caught = 0
     with ThreadPoolExecutor(2) as pool:
         for name, (is_caught, text) in zip(names, pool.map(_judge, names), strict=True):
-            print(f"{name:18} {place(RULES[name]):44} {text}", flush=True)
+            print(f"{name:21} {place(RULES[name]):44} {text}", flush=True)
             caught += is_caught
     print(f"{caught} of {len(names)} mutations caught")
     return int(caught < len(names))

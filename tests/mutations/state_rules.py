@@ -109,7 +109,7 @@ STATE_RULES = {
     "lock-delay": Rule(
         "a lock is free as soon as its session ends",
         [(sessions.end_session, "delay_ms > 0", "False")],
-        Seed(0, "--seconds 1"),
+        Seed(5, "--seconds 1"),
     ),
     "first-contact": Rule(
         "a server that never heard a leader answers stale reads",
@@ -127,7 +127,7 @@ STATE_RULES = {
     "expiry-groups": Rule(
         "sessions that are due together end one by one",
         [(SessionTimers._take_due, ">= GROUP_MAX", ">= 1")],
-        Seed(0, "--seconds 1 --servers 1 --engine raft"),
+        Seed(1, "--seconds 1 --servers 1 --engine raft"),
     ),
     "wait-first": Rule(
         "a blocking read yields after it has read, and registers only then",
@@ -138,7 +138,7 @@ STATE_RULES = {
                 "has_slept = True; await asyncio.sleep(0.002); waiter.event.clear()",
             )
         ],
-        Seed(0, "--seconds 10"),
+        Seed(3, "--seconds 10"),
     ),
     "leader-time": Rule(
         "each server applies commands with its own wall clock",
