@@ -173,10 +173,11 @@ class ClientRole(AgentRole):
         if self._pools is None:
             return
         members = self._pools.members()
+        # A server may refute a forced leave, and no event reports that it is alive again.
         alive = [
             server.rpc_address
             for server in servers_of(members, self._datacenter)
-            if server.status is MemberStatus.ALIVE
+            if server.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         ]
         self.backend.set_servers(alive)
         if self._is_open_unreported and any(
