@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from registry.agent.server_or_client import ServerRole
+from registry.agent.server_or_client import ClientRole, ServerRole
+from registry.agent.telemetry.metrics import Metrics
+from registry.config.values import AgentConfig
+from registry.values.members import MemberStatus
+from support.pool import server_member
 
 
 async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCaptureFixture) -> None:
@@ -16,3 +20,16 @@ async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCapture
     role.server.driver.transfer.side_effect = TimeoutError
     await role.stop(leave=True)
     assert "leadership was not taken over: error=no answer" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("status", "count"),
+    [(MemberStatus.LEAVING, 1), (MemberStatus.LEFT, 0), (MemberStatus.FAILED, 0)],
+    ids=["leaving", "left", "failed"],
+)
+def test_a_client_keeps_a_server_that_may_refute_its_leave(
+    status: MemberStatus, count: int
+) -> None:
+    role = ClientRole(AgentConfig(), Metrics())
+    role.use_pools(Mock(members=lambda: [server_member("a", status)]))
+    assert len(role.backend.servers) == count
