@@ -90,7 +90,7 @@ class Engines:
         self.process.call_later(delay_s, self._serve, call)
 
     def _serve(self, call: _Call) -> None:
-        """Only `wait` would suspend, so this needs no task, which would cost a tenth of a run."""
+        """Only `wait` would suspend, so this needs no task."""
         key, method, arguments, mishap, answer = call
         if method == "wait" and self.logs[key].end <= arguments[0]:
             if not answer.done():

@@ -23,7 +23,7 @@ T = TypeVar("T")
 class Callback:
     """Replaces `asyncio.Handle` and `asyncio.TimerHandle`."""
 
-    # No `__init__`: a run creates 30,000 of these, and the call would cost 2 % of its time.
+    # No `__init__`, to save a call: a run creates over 30,000 of these.
     __slots__ = ("arguments", "context", "function", "when_s")
     function: Any
     arguments: tuple[Any, ...]

@@ -553,6 +553,13 @@ CUT_EARLY = RaftSettings(
 )
 
 
+def use_snapshot_files(trio: Trio, root: Path) -> None:
+    """Let each server cut its log early, and keep its snapshots in its own folder."""
+    trio.settings = CUT_EARLY
+    for server_id in "abc":
+        trio.build(server_id, snapshot_directory=root / server_id)
+
+
 async def leave_behind(trio: Trio) -> RaftDriver:
     """Isolate a follower until the leader's log no longer has the entries that it needs."""
     leader = await trio.leader()
@@ -792,9 +799,7 @@ class TestThreeServers:
         self, trio: Trio, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         caplog.set_level("INFO", "registry.raft")
-        trio.settings = CUT_EARLY
-        for server_id in "abc":
-            trio.build(server_id, snapshot_directory=tmp_path / server_id)
+        use_snapshot_files(trio, tmp_path)
         async with running(*trio.drivers.values()), asyncio.timeout(60):
             behind = await leave_behind(trio)
             leader = await trio.leader()
@@ -820,9 +825,7 @@ class TestThreeServers:
                 path.write_bytes(path.read_bytes()[:-1] + end)
 
         monkeypatch.setattr(FileSnapshots, "keep", keep_and_damage)
-        trio.settings = CUT_EARLY
-        for server_id in "abc":
-            trio.build(server_id, snapshot_directory=tmp_path / server_id)
+        use_snapshot_files(trio, tmp_path)
         async with running(*trio.drivers.values()), asyncio.timeout(60):
             behind = await leave_behind(trio)
             leader = await trio.leader()
