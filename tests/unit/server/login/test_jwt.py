@@ -45,7 +45,7 @@ async def test_each_kind_of_key(server: Stub) -> None:
         ISSUER,
         Issuer("RS256", rsa_key),
         Issuer("PS512", rsa_key),
-        Issuer("ES384", ec.generate_private_key(ec.SECP384R1())),
+        Issuer("ES384", ec.derive_private_key(197, ec.SECP384R1())),  # x begins with a zero byte
         Issuer("EdDSA", ed25519.Ed25519PrivateKey.generate()),
     ]
     static = ISSUER.config | {"JWTValidationPubKeys": [each.pem for each in issuers]}
