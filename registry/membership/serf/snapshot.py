@@ -37,10 +37,11 @@ class SnapshotState:
     alive: dict[str, str] = field(default_factory=dict)  # name -> "ip:port"
     clocks: dict[str, int] = field(default_factory=lambda: dict.fromkeys(CLOCKS, 0))
 
-    def lines(self) -> list[str]:
-        """Return the shortest snapshot with this state."""
+    def as_file(self) -> SnapshotWrite:
+        """Return the write that replaces the file by the shortest one with this state."""
         alive = [f"alive: {name} {address}" for name, address in self.alive.items()]
-        return alive + [f"{clock}: {time}" for clock, time in self.clocks.items()]
+        clocks = [f"{clock}: {time}" for clock, time in self.clocks.items()]
+        return SnapshotWrite(_text(alive + clocks), replace=True, sync=True)
 
 
 class SnapshotWrite(msgspec.Struct, frozen=True):
@@ -129,9 +130,9 @@ class SnapshotLog:
         bytes_max = max(COMPACT_BYTES_MIN, COMPACT_BYTES_PER_NODE * len(self.state.alive))
         if self._left or self._size_bytes <= bytes_max:
             return SnapshotWrite(text, sync="leave" in lines)
-        text = _text(self.state.lines())
-        self._size_bytes = len(text.encode())
-        return SnapshotWrite(text, replace=True, sync=True)
+        write = self.state.as_file()
+        self._size_bytes = len(write.text.encode())
+        return write
 
     def _add(self, line: str, now_ms: int) -> None:
         self._lines.append(line)

@@ -49,6 +49,8 @@ class PoolFiles:
         state, size_bytes, strange = load_snapshot(path, rejoin_after_leave=rejoins)
         for line in strange:
             log.warning("unknown line in the snapshot: file=%s line=%r", path, line)
+        if strange:  # else the next fact could become the rest of a torn line
+            self._write_snapshot(state.as_file())
         return ring, SnapshotLog(state, size_bytes, rejoin_after_leave=rejoins)
 
     async def persist_keyring(self, output: PersistKeyring) -> None:
@@ -63,13 +65,16 @@ class PoolFiles:
         self._live.now().serf.queries.keyring_persisted(output.token, error)
 
     async def run_snapshot_writes(self) -> None:
-        path, log = self._live.settings.snapshot_file, self._live.log
         while (write := await self.snapshot_writes.get()) is not None:
-            assert path is not None, "the core has no snapshot without a file"
-            try:
-                await asyncio.wrap_future(self._disk.submit(write_snapshot, path, write))
-            except OSError as problem:
-                log.error("could not write the snapshot: file=%s reason=%s", path, problem)
+            await asyncio.wrap_future(self._disk.submit(self._write_snapshot, write))
+
+    def _write_snapshot(self, write: SnapshotWrite) -> None:
+        path = self._live.settings.snapshot_file
+        assert path is not None, "the core has no snapshot without a file"
+        try:
+            write_snapshot(path, write)
+        except OSError as problem:
+            self._live.log.error("could not write the snapshot: file=%s reason=%s", path, problem)
 
     def close(self) -> None:
         self._disk.shutdown(wait=False)
@@ -136,6 +141,7 @@ def write_keyring(path: Path, keys: Sequence[bytes]) -> None:
 def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotState, int, list[str]]:
     """Return the state in the file, its size, and its invalid lines.
 
+    A last line without a line feed is invalid, because a crash may have cut it anywhere.
     Raises `ConfigError` if the file exists but cannot be read.
     """
     try:
@@ -144,9 +150,9 @@ def load_snapshot(path: Path, *, rejoin_after_leave: bool) -> tuple[SnapshotStat
         return SnapshotState(), 0, []
     except OSError as problem:
         raise ConfigError(f"the snapshot cannot be read: {problem}", file=str(path)) from problem
-    lines = raw.decode(errors="replace").split("\n")
+    *lines, torn = raw.decode(errors="replace").split("\n")
     state, strange = replay(lines, rejoin_after_leave=rejoin_after_leave)
-    return state, len(raw), strange
+    return state, len(raw), [*strange, torn] if torn else strange
 
 
 def write_snapshot(path: Path, write: SnapshotWrite) -> None:

@@ -7,7 +7,9 @@ import logging
 import re
 import stat
 from base64 import b64encode
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +17,7 @@ from registry.errors import ConfigError
 from registry.membership.serf.snapshot import SnapshotWrite
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.files import (
+    PoolFiles,
     load_keyring,
     load_snapshot,
     open_keyring,
@@ -94,6 +97,20 @@ def test_a_snapshot_is_appended_and_replaced(tmp_path: Path) -> None:
     write_snapshot(path, SnapshotWrite("clock: 9\n", replace=True, sync=True))
     assert path.read_text() == "clock: 9\n"
     assert [entry.name for entry in path.parent.iterdir()] == ["local.snapshot"]
+
+
+@pytest.mark.parametrize("torn", ["ali", "alive: c 10.0.0.2:83"])
+async def test_a_torn_line_does_not_spoil_the_next_one(tmp_path: Path, torn: str) -> None:
+    path = tmp_path / "local.snapshot"
+    path.write_text(f"alive: b 10.0.0.1:8301\n{torn}")
+    live = Mock(settings=Mock(snapshot_file=path, keyring_file=None, keys=()))
+    with closing(PoolFiles(live)) as files:
+        await files.read()
+        write_snapshot(path, SnapshotWrite("alive: d 10.0.0.3:8301\n"))
+        _, snapshot = await files.read()
+    assert snapshot is not None
+    assert snapshot.state.alive == {"b": "10.0.0.1:8301", "d": "10.0.0.3:8301"}
+    live.log.warning.assert_called_once()
 
 
 def test_a_missing_snapshot_is_empty(tmp_path: Path) -> None:
