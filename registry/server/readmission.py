@@ -13,7 +13,8 @@ cases consensus starts silent (`registry.raft.shell.startup`), and this module e
   removes the earlier server with this id. Then this server joins as a new learner.
 
 A copy that is started beside its original stops with an error. Only the copy stops: an original is
-never silent. A copy that cannot reach its original stays silent while gossip lists that as alive.
+never silent. In both cases, a server that cannot reach its original stays silent while gossip lists
+that as alive.
 """
 
 from __future__ import annotations
@@ -96,8 +97,10 @@ class Readmission(Inquiry):
     async def round(self) -> bool:
         consensus = self.consensus
         answers = await self._ask_all()
-        if unreached := await self.validate_only_instance(answers.values()):
-            self._log_reason(f"gossip lists its original as alive at {' '.join(unreached)}")
+        try:
+            await self.validate_only_instance(answers.values())
+        except Unavailable as problem:
+            self._log_reason(str(problem))
             return False
         found = promised(consensus.server_id, consensus.configuration, answers)
         if isinstance(found, str):
@@ -121,19 +124,22 @@ class Readmission(Inquiry):
         now.
         """
         await self.validate_only_instance(answers)
+        members = {answer.server_id for answer in answers if answer.peers}
+        address = next((s.rpc_address for s in self.servers() if s.id in members), None)
+        if address is None:
+            raise Unavailable("gossip no longer lists the servers that answered")
         own_id = self.consensus.server_id
         logger.warning(
             "the cluster lists this server, but its disk is blank: it has its former entry removed "
             "and joins as a new server: id=%s",
             own_id,
         )
-        members = {answer.server_id for answer in answers if answer.peers}
-        await self.remove(next(s.rpc_address for s in self.servers() if s.id in members))
+        await self.remove(address)
 
-    async def validate_only_instance(self, answers: Iterable[PeersAnswer]) -> list[str]:
+    async def validate_only_instance(self, answers: Iterable[PeersAnswer]) -> None:
         """Raise `StorageError` if another process runs with this server's id.
 
-        Returns the addresses at which gossip lists such a process, but which do not answer.
+        Raises `Unavailable` if gossip lists such a process, but it does not answer.
         """
         own_id = self.consensus.server_id
         known = (server for answer in answers for server in answer.candidates)
@@ -150,7 +156,8 @@ class Readmission(Inquiry):
                     f"its data directory is a copy; empty it to join as a new server, or stop "
                     f"{twin.node} to take its place"
                 )
-        return unreached
+        if unreached:
+            raise Unavailable(f"gossip lists its original as alive at {' '.join(unreached)}")
 
     async def _ask_all(self) -> dict[str, PeersAnswer]:
         """Ask at the addresses in the Raft configuration and at those in gossip."""

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
-from registry.errors import StorageError
+from registry.errors import StorageError, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer
 from registry.raft.shell.settings import RaftSettings
 from registry.server.bootstrap import PeersAnswer, is_former
@@ -108,6 +108,24 @@ async def test_a_copy_waits_while_gossip_lists_an_original_that_it_cannot_reach(
     copy = Readmission(address="copy:8300", consensus=consensus, servers=list, ask=ask, remove=ask)
     assert [await copy.round(), await copy.round()] == [False, True]
     consensus.take_part.assert_awaited_once()
+
+
+async def test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach() -> None:
+    peers = Peer("a", "a:8300"), Peer("b", "b:8300")
+    remove, leader = AsyncMock(), replace(answer("b", 3, (2, 9), leads=True), peers=peers)
+    blank = Readmission(
+        address="blank:8300",
+        consensus=Mock(server_id="a"),
+        servers=lambda: [Mock(id="b", rpc_address="b:8300")],
+        ask=AsyncMock(side_effect=TimeoutError),
+        remove=remove,
+    )
+    with pytest.raises(Unavailable, match="its original as alive at a:8300"):
+        await blank.replace_former([replace(leader, candidates=peers)])
+    with pytest.raises(Unavailable, match="no longer lists"):
+        await blank.replace_former([replace(leader, server_id="pruned")])
+    await blank.replace_former([leader])
+    remove.assert_awaited_once_with("b:8300")
 
 
 @pytest.fixture
