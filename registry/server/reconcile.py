@@ -45,6 +45,7 @@ from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL, Command, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
+from registry.state.level import LEVEL_KEY, needed_level
 from registry.state.machine import StateMachine
 from registry.storage.store import Reader
 from registry.tasks import is_set_within
@@ -425,16 +426,19 @@ class Reconciler:
         return True
 
     def _keeps_out(self, server: ServerMember) -> bool:
-        """Whether the server is too old: it would run Raft on a log that has segments."""
-        segment = self.consensus.configuration.segment
-        is_too_old = server.feature_level < SEGMENTS_LEVEL and segment != Segment()
+        """Whether the server is too old for the state, or for a log that has segments."""
+        needed = needed_level(self.machine.reader.get(LEVEL_KEY))
+        if self.consensus.configuration.segment != Segment():
+            needed = max(needed, SEGMENTS_LEVEL)
+        is_too_old = server.feature_level < needed
         if is_too_old and server.name not in self._too_old:
             self._too_old.add(server.name)
             logger.error(
-                "a server is kept out until it is upgraded, because this cluster has used a log "
-                "engine: server=%s feature_level=%d",
+                "a server is kept out until it is upgraded, or its feature_level_max is removed: "
+                "server=%s feature_level=%d needed=%d",
                 server.name,
                 server.feature_level,
+                needed,
             )
         return is_too_old
 

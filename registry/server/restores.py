@@ -29,7 +29,7 @@ from registry.state.backup.restore import (
     chained,
     restore_progress,
 )
-from registry.state.backup.rows import BadRow
+from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused
 from registry.state.machine import KEEPERS, StateMachine
 from registry.state.topics import ALL
@@ -70,21 +70,28 @@ RESTORE_COMMANDS: Final = (SwitchState, StageRestore, FinishRestore)
 
 
 async def prepare_restore(
-    machine: StateMachine, command: SwitchState | StageRestore | FinishRestore
+    machine: StateMachine,
+    command: SwitchState | StageRestore | FinishRestore,
+    validate_level: Callable[[int], None],
 ) -> SwitchState | Refused:
-    """Return the command to propose, or the refusal. Takes seconds for a large state."""
+    """Return the command to propose, or the refusal. Takes seconds for a large state.
+
+    `validate_level` raises `ServerTooOld` unless all servers have the given feature level.
+    """
     if not isinstance(command, SwitchState):
         return OUTDATED
-    read_all = machine.restores.preparation(command.digest, KEEPERS)
+    rows = RowReader(KEEPERS)
+    read_all = machine.restores.preparation(command.digest, rows)
     if read_all is None:
         return CONFLICT
     began = time.monotonic()
     try:
-        highest_index = await in_background(read_all)
+        await in_background(read_all)
     except (BadRow, BadDump) as problem:
         return Refused(f"the snapshot cannot be restored: {problem}", "bad-request")
+    validate_level(max(rows.needed_level, command.level))
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
-    return msgspec.structs.replace(command, highest_index=highest_index)
+    return msgspec.structs.replace(command, highest_index=rows.highest_index)
 
 
 async def drop_abandoned(machine: StateMachine, propose: WriteCommand) -> None:

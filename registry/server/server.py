@@ -356,23 +356,25 @@ class Server:
     async def _prepared(self, command: Command) -> Command | Refused:
         """Do the work that some commands need before they are proposed."""
         if command.level > 1 and self.driver.is_leader:
-            level = command.to if isinstance(command, RaiseLevel) else command.level
-            needs = level, self.driver.configuration
-            if needs != self._level_found and not self._log_has_level(level):
-                validate_level(level, needs[1].servers, self.server_members())
-                self._level_found = needs
+            self._validate_level(command.to if isinstance(command, RaiseLevel) else command.level)
             if self.logins is not None:
                 command = await self.logins.prepared(command)
         if isinstance(command, RESTORE_COMMANDS):
             if not self.driver.is_leader:
                 raise NotLeader(self.driver.leader_id)
-            return await prepare_restore(self.machine, command)
+            return await prepare_restore(self.machine, command, self._validate_level)
         if self.driver.is_leader and (
             isinstance(command, Deregister)
             or (isinstance(command, Register) and not command.service)
         ):
             await propose_in_groups(command, self.machine, self.propose)
         return command
+
+    def _validate_level(self, level: int) -> None:
+        needs = level, self.driver.configuration
+        if needs != self._level_found and not self._log_has_level(level):
+            validate_level(level, needs[1].servers, self.server_members())
+            self._level_found = needs
 
     def _log_has_level(self, level: int) -> bool:
         """Whether each server needs this feature level anyway, because the state has tokens.

@@ -18,14 +18,14 @@ from registry.errors import NewerFormat
 from registry.state.access import (
     servers_only,
 )
-from registry.state.base import FEATURE_LEVEL, Command, Transaction
+from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL, Command, Transaction
 from registry.state.tables import u64_row
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
 _TABLE = STATE + encode_parts("level")
-_LEVEL = _TABLE + b"state"
+LEVEL_KEY = _TABLE + b"state"
 
 
 def _level_error(raw: bytes) -> str | None:
@@ -49,12 +49,19 @@ PLAIN_ROWS: Final = {_TABLE: _level_row}
 
 def validate_state_level(reader: Reader, where: str) -> None:
     """Raise `NewerFormat` if this version would apply commands differently from newer servers."""
-    if error := _level_error(reader.get(_LEVEL) or b""):
+    if error := _level_error(reader.get(LEVEL_KEY) or b""):
         raise NewerFormat(f"{where}: {error}")
 
 
+def needed_level(row: bytes | None) -> int:
+    """The lowest level of a server that can hold a state with this row at `LEVEL_KEY`."""
+    level = decode_u64(row) if row else 1
+    # Segments change the log, but no command or row.
+    return level - 1 if level == SEGMENTS_LEVEL else level
+
+
 def has_level(reader: Reader, level: int) -> bool:
-    raw = reader.get(_LEVEL)
+    raw = reader.get(LEVEL_KEY)
     return raw is not None and decode_u64(raw) >= level
 
 
@@ -69,5 +76,5 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> bool:
         if not has_level(tx, self.to):
-            tx.put(_LEVEL, encode_u64(self.to))
+            tx.put(LEVEL_KEY, encode_u64(self.to))
         return True

@@ -35,7 +35,7 @@ RESTORE_RULES = {
     ),
     "wrong-rows-leader": Rule(
         "the leader trusts the rows that an agent sends for a restore",
-        [(prepare_restore, ", KEEPERS", "")],
+        [(prepare_restore, ", rows)", ")")],
         Seed(0, "--seconds 15 --faults wrong_rows"),
     ),
     "restore-pieces": Rule(

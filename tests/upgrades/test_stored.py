@@ -105,6 +105,17 @@ def test_a_snapshot_of_a_higher_level_is_refused(
             agent.client.put("/v1/snapshot", body=NEWEST.archive())
 
 
+def test_a_snapshot_is_refused_while_a_server_is_too_old_for_it(tmp_path: Path) -> None:
+    with server(tmp_path, 3, feature_level_max=3) as agent:
+        agent.client.kv_put("before", b"")
+        with pytest.raises(ApiError, match=r"server test-node is too old .* feature level 4"):
+            agent.client.put("/v1/snapshot", body=NEWEST.archive())
+        assert agent.client.kv_get("before") is not None
+        fitting = next(each for each in VERSIONS.values() if each.level == 3)
+        agent.client.put("/v1/snapshot", body=fitting.archive())
+        assert agent.client.kv_get("before") is None
+
+
 def test_a_server_goes_up_to_the_held_level_and_no_further(tmp_path: Path) -> None:
     with server(tmp_path, 3, f"-plugin-dir={write_plugin(tmp_path)}", feature_level_max=3) as agent:
         agent.client.kv_put("a", b"")

@@ -25,9 +25,8 @@ jump, so the state adds `Indexes.offset` to them.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from types import ModuleType
 from typing import ClassVar, Final
 
 import msgspec
@@ -223,23 +222,21 @@ class Restores:
         return self._prepared is not None and self._prepared[0] == digest
 
     def preparation(
-        self, digest: bytes, families: Iterable[ModuleType] = ()
-    ) -> Callable[[Pace], int] | None:
+        self, digest: bytes, rows: RowReader | None = None
+    ) -> Callable[[Pace], None] | None:
         """A function that prepares the switch to the staged state; run it with `in_background`.
 
-        None if there is no staged state with this digest. With `families` it also validates every
-        row, and returns the highest index in them. It raises `BadDump`, `BadRow` or `StorageError`.
+        None if there is no staged state with this digest. With `rows` it also validates every row.
+        It raises `BadDump`, `BadRow` or `StorageError`.
         """
         progress = restore_progress(self._store)
         if progress is None or progress.digest != digest:
             return None
         snapshot = self._store.snapshot()
-        rows = RowReader(families) if families else None
 
-        def prepare(pace: Pace) -> int:
+        def prepare(pace: Pace) -> None:
             with closing(snapshot):
                 self._prepare(snapshot, progress, rows, pace)
-            return rows.highest_index if rows is not None else 0
 
         return prepare
 

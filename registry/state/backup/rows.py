@@ -15,6 +15,7 @@ import msgspec
 
 from registry.errors import Rejected
 from registry.state.backup.dump import Pair
+from registry.state.level import LEVEL_KEY, needed_level
 from registry.state.tables import Table
 from registry.storage.keys import STATE
 
@@ -37,10 +38,11 @@ class BadRow(Rejected):
 
 
 class RowReader:
-    """Validates rows. `highest_index` is the highest index in the rows so far."""
+    """Validates rows, and notes their highest index and the feature level that they need."""
 
     def __init__(self, families: Iterable[ModuleType]) -> None:
         self.highest_index = 0
+        self.needed_level = 1
         self._tables: dict[bytes, ReadRow] = {}
         for family in families:
             self._tables.update(getattr(family, "PLAIN_ROWS", {}))
@@ -63,6 +65,8 @@ class RowReader:
             if not 0 <= index <= INDEX_MAX:
                 raise BadRow(name, key[end:], f"{index} is not a valid index")
             self.highest_index = max(self.highest_index, index)
+            if key == LEVEL_KEY:
+                self.needed_level = needed_level(value)
             yield key, value
 
 

@@ -26,9 +26,10 @@ from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc import calls
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
-from registry.state.base import ReadOptions
+from registry.state.base import FEATURE_LEVEL, ReadOptions
 from registry.state.catalog.queries import ListNodes
 from registry.state.kv import KvGet, KvSet
+from registry.state.level import RaiseLevel
 from registry.state.machine import StateMachine
 from registry.storage.format import FORMAT_KEY
 from registry.storage.memory import MemoryStore
@@ -203,12 +204,26 @@ async def test_three_servers_create_a_cluster_and_register(cluster: Cluster) -> 
 async def test_a_new_server_joins_catches_up_and_becomes_a_voter(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.server.write(KvSet(key=b"k", value=b"v"))
+    await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
     late = cluster.start("d", ft_commands="4")
     await until(lambda: leader.roles().get(late.id) is VotingRole.VOTER, "the vote of d")
     result = await late.server.read(KvGet(key=b"k"), ReadOptions())
     assert result.value is not None
     assert result.value.value == b"v"
     assert not any(each.store.get(FORMAT_KEY) for each in cluster.machines.values())
+
+
+async def test_a_server_below_the_level_of_the_state_joins_after_its_upgrade(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    leader = await cluster.leader()
+    await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
+    old = cluster.start("old", ft_commands="3")
+    await until(lambda: "server=old feature_level=3 needed=4" in caplog.text)
+    assert old.id not in leader.roles()
+    await cluster.kill(old.name)
+    cluster.start_again(old)
+    await until(lambda: leader.roles().get(old.id) is VotingRole.VOTER)
 
 
 @pytest.mark.parametrize("returns_to_raft", [False, True])

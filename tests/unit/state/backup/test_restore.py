@@ -18,7 +18,7 @@ from registry.state.backup.restore import (
     SwitchState,
     restore_progress,
 )
-from registry.state.backup.rows import INDEX_MAX, BadRow
+from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.base import Refused
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvGet, KvSet
@@ -165,7 +165,7 @@ def test_the_leader_finds_an_invalid_row(replica: Replica) -> None:
     store = replica.machine._store
     store.write(batch)
     switch = replica.stage(replica.dump())
-    prepare = replica.machine.restores.preparation(switch.digest, KEEPERS)
+    prepare = replica.machine.restores.preparation(switch.digest, RowReader(KEEPERS))
     assert prepare is not None
     with pytest.raises(BadRow, match='table "kv", row "a/b"'):
         asyncio.run(in_background(prepare))
