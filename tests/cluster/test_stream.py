@@ -108,6 +108,8 @@ def test_a_restore_resets_every_topic(cluster: AgentCluster, followers: list[Fol
     change(cluster.clients[0], "lost")
     client.put("/v1/snapshot", body=backup)
     assert [entry["Key"] for entry in client.kv_list("")] == ["saved/a"]
+    # A slow client still has the saved data, so it looks up to date before the reset arrives.
+    wait_until(lambda: all(each.mirror.resets >= 2 * len(TOPICS) for each in followers), "resets")
     for each in followers:
         wait_until(each.is_up_to_date, str(each))
         assert each.mirror.resets == 2 * len(TOPICS)
