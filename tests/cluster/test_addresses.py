@@ -173,18 +173,36 @@ def logs(cluster: AgentCluster) -> Callable[[], str]:
     return lambda: "\n".join(f"--- {each.name}\n{each.log_tail()}" for each in cluster.agents)
 
 
-def test_a_single_server_rejoins_from_a_new_address(cluster: AgentCluster) -> None:
-    """The old address does not answer, which the other servers must detect first."""
-    moving = cluster.followers()[0]
+def kill_and_move(cluster: AgentCluster, moving: AgentProcess) -> None:
     moving.kill()
     hosts = [Host(agent.address, agent.ports) for agent in cluster.agents]
     hosts[cluster.agents.index(moving)] = Host(loopback_address())
     cluster.move(hosts)
+
+
+def test_a_single_server_rejoins_from_a_new_address(cluster: AgentCluster) -> None:
+    """The old address does not answer, which the other servers must detect first."""
+    moving = cluster.followers()[0]
+    kill_and_move(cluster, moving)
     with watched_voters(cluster) as fewest:
         moving.start(wait=False)
         wait_for_voters(cluster, CONFIGURED_MAX)
         wait_until(lambda: moving.is_ready(), logs(cluster))
     assert min(fewest) == 3
+
+
+def test_a_wiped_server_with_a_configured_id_rejoins_from_a_new_address(tmp_path: Path) -> None:
+    """This happens to a container without a volume."""
+    with ClusterOnChosenEngine(tmp_path, clients=1) as cluster:
+        moving = cluster.followers()[0]
+        assert wrote(moving, "before")
+        moving.write_config("20-id.json", {"node_id": node_id(moving)})
+        kill_and_move(cluster, moving)
+        shutil.rmtree(moving.data_dir)
+        moving.start(wait=False)
+        wait_until(moving.is_ready, logs(cluster), seconds=CONFIGURED_MAX)
+        wait_for_voters(cluster, CONFIGURED_MAX)
+        wait_until(lambda: moving.client.get("/v1/kv/before?stale", accept=(200, 404)).body, "data")
 
 
 # False and copied servers

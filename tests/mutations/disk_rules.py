@@ -4,6 +4,7 @@ from mutations.rule import Rule, Seed
 from registry.agent import identity
 from registry.agent.local import record_file
 from registry.agent.node import AgentNode
+from registry.membership.shell.files import PoolFiles
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
@@ -36,6 +37,17 @@ DISK_RULES = {
         "a clone keeps running beside its original",
         [(Readmission.validate_only_instance, "sorted(elsewhere)", "()")],
         Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer cloned_server"),
+    ),
+    "unreached-original": Rule(
+        "a blank server removes a live original that it cannot reach",
+        [(Readmission.validate_only_instance, "if unreached:", "if False:")],
+        "server/test_readmission.py"
+        "::test_a_blank_server_does_not_remove_an_original_that_it_cannot_reach",
+    ),
+    "torn-gossip-line": Rule(
+        "gossip appends its next fact to a torn line",
+        [(PoolFiles._read, "if strange:", "if False:")],
+        "membership/shell/test_files.py::test_a_torn_line_does_not_spoil_the_next_one",
     ),
     "stranded-reads": Rule(
         "a leader whose disk hangs keeps its confirmed reads when it steps down",
