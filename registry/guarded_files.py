@@ -1,13 +1,14 @@
 """Small files whose damage must stop the start: the node id, keyrings and tokens.
 
 Other programs and older versions read these files, so their formats have no room for a checksum.
-It is in a second file, `NAME.guard`. The guard has the
-CRC-32 of each acceptable content, and then its own. A file without a valid guard is accepted as it
-is, and gets a new guard. Deleting the file is no damage: operators of Consul do that to reset it.
+It is in a second file, `NAME.guard`. The guard has the CRC-32 of each acceptable content, and then
+its own. A file without a valid guard is accepted as it is, and gets a new guard. A guard without
+its file shows that the file was deleted.
 """
 
 from __future__ import annotations
 
+import logging
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +17,8 @@ from typing import TypeVar
 
 from registry.errors import Corrupt
 from registry.private_files import replace_private_file, sync_directory
+
+logger = logging.getLogger("registry.agent")
 
 T = TypeVar("T")
 
@@ -39,13 +42,20 @@ def guard_refusal(path: Path, remedy: str) -> Corrupt:
     )
 
 
-def read_guarded(path: Path, parse: Callable[[bytes], T], remedy: str) -> T | None:
+def read_guarded(path: Path, parse: Callable[[bytes], T], remedy: str, reset: str = "") -> T | None:
     """Return the parsed content, or None if the file does not exist.
+
+    Operators of Consul delete some files to reset them. For such a file, `reset` is the warning
+    that says what replaces it. Without `reset`, a deleted file is refused.
 
     Raises `Corrupt`, `OSError`, and the errors of `parse`.
     """
     content, accepted = _content(path), _accepted(path)
     if content is None:
+        if accepted and not reset:
+            raise guard_refusal(path, remedy)
+        if accepted:
+            logger.warning("%s was deleted, so %s", path, reset)
         return None
     if accepted and checksum(content) not in accepted:
         raise guard_refusal(path, remedy)

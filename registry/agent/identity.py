@@ -69,7 +69,7 @@ def _read(path: Path) -> str | None:
         return text and _parse_id(text, str(path))
 
     try:
-        return read_guarded(path, parse, _REMEDY)
+        return read_guarded(path, parse, _REMEDY, reset="this agent gets a new id")
     except OSError as problem:
         raise StorageError(f"cannot read the node id from {path}: {problem}") from problem
 

@@ -10,8 +10,10 @@ from pathlib import Path
 #: Positions for each file in `make damage-campaign`; 0 selects the short form.
 ROUNDS = int(os.environ.get("REGISTRY_DAMAGE_ROUNDS", "0"))
 
-#: An operator deletes these on purpose, as in Consul. The agent then uses its configuration.
-_RESET_BY_DELETING = ("node-id", "acl-tokens.json", "serf/*.keyring")
+DAMAGES = ("flip", "cut", "empty", "delete")
+
+#: An operator deletes these on purpose, as in Consul. The agent warns, and uses its configuration.
+RESET_BY_DELETING = ("node-id", "serf/*.keyring")
 
 #: Damage to these may stop the start.
 NEEDED = (
@@ -52,10 +54,6 @@ def kind_of(name: str) -> str:
     kinds = [kind for kind in (*NEEDED, *DISPENSABLE) if fnmatch(name, kind)]
     assert kinds, f"{name} is of an unknown kind: add it here and to operations.md"
     return kinds[0]
-
-
-def damages_of(name: str) -> tuple[str, ...]:
-    return ("flip", "cut", "empty", *(() if kind_of(name) in _RESET_BY_DELETING else ("delete",)))
 
 
 def image_of(directory: Path) -> Image:

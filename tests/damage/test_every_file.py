@@ -20,12 +20,13 @@ import pytest
 from damage.content import KEYS, ROTATED_KEY, Operator
 from damage.files import (
     CHECK_STATE,
+    DAMAGES,
     DISPENSABLE,
     NEEDED,
+    RESET_BY_DELETING,
     ROUNDS,
     Image,
     damage,
-    damages_of,
     image_of,
     kind_of,
     validate_message,
@@ -124,14 +125,16 @@ def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str
             if state != "installing" or name.startswith("raft/snapshots/"):
                 by_kind[kind_of(name)].append((state, name))
     for kind, files in by_kind.items():
+        # A reset needs the other members of a cluster, so `test_remedies.py` has it.
+        damages = [how for how in DAMAGES if how != "delete" or kind not in RESET_BY_DELETING]
         if ROUNDS:
-            yield from ((*file, how) for file in files for how in damages_of(kind))
+            yield from ((*file, how) for file in files for how in damages)
             more = ("flip", "flip", "cut") * ROUNDS
             yield from ((*chance.choice(files), how) for how in more)
         elif ("server" in victim.keys) != kind.startswith(("node-id", "auto_encrypt/")):
             with_data = [(state, name) for state, name in files if victim.images[state][name]]
-            damages = damages_of(kind) if kind in NEEDED else [chance.choice(damages_of(kind))]
-            yield from ((*chance.choice(with_data or files), how) for how in damages)
+            chosen = damages if kind in NEEDED else [chance.choice(damages)]
+            yield from ((*chance.choice(with_data or files), how) for how in chosen)
 
 
 async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -11,7 +11,15 @@ from tempfile import mkdtemp
 import pytest
 
 from damage.content import DEFAULT_TOKEN, KEYS, ROOT, ROTATED_KEY, Operator
-from damage.files import ROUNDS, damage, damages_of, image_of, kind_of, validate_message
+from damage.files import (
+    DAMAGES,
+    RESET_BY_DELETING,
+    ROUNDS,
+    damage,
+    image_of,
+    kind_of,
+    validate_message,
+)
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.seeds import seed_from
@@ -46,9 +54,12 @@ def follow(message: str, agent: AgentProcess, backup: Path | None) -> None:
     if found := re.search(r"or delete (.+?), ", message):
         for name in found[1].split(" and "):
             Path(name).unlink()
+    if found := re.search(r"(\S+) was deleted.* stop the agent, delete the file again", message):
+        agent.stop()
+        Path(found[1]).unlink()
     if "set `encrypt` to the gossip key that the cluster uses now" in message:
         agent.write_config("20-key.json", {"encrypt": ROTATED_KEY})
-    operator = operator_of(agent.start())
+    operator = operator_of(agent if agent.is_running else agent.start())
     operator.wait()
     if backup and "only server, start it and run `registry snapshot restore`" in message:
         agent.run("snapshot", "restore", f"-token={ROOT}", str(backup))
@@ -91,21 +102,27 @@ def test_the_remedy_works(
         operator.fill_cluster()
         operator.fill_agent()
         backup = tmp_path / "backup.snap" if servers == 1 else None
-        for number, kind in enumerate(kinds if ROUNDS else kinds[:1]):
+        resets = [(kind, "delete") for kind in kinds if kind_of(kind) in RESET_BY_DELETING]
+        cases = [(kind, chance.choice(DAMAGES)) for kind in kinds]
+        # The resets come first, while `encrypt` still has the key that the cluster has removed.
+        for number, (kind, how) in enumerate(resets + cases if ROUNDS else cases[:1]):
             operator.write_keys(str(number))
             expected = operator.everything()
             if backup:
                 backup.write_bytes(operator.api.get("/v1/snapshot").body)
             # A clean stop moves the content of the log into a table.
-            (agent.kill if number % 2 else agent.stop)()
+            (agent.kill if kinds.index(kind) % 2 else agent.stop)()
             assert all(map(kind_of, image_of(agent.data_dir)))
-            path, how = max(agent.data_dir.glob(kind)), chance.choice(damages_of(kind))
+            path = max(agent.data_dir.glob(kind))
             at = damage(path, how, chance)
             message = refusal(agent)
-            print(f"{how} {kind} at {at}: {message or 'starts'}")
-            assert message or number, "any damage to the first kind is refused"
-            if message:
+            if (kind, how) in resets:
+                (message,) = re.findall(f"{path} was deleted.*", agent.log_path.read_text())
+            elif message:
                 validate_message(message, path)
+            print(f"{how} {kind} at {at}: {message or 'starts'}")
+            assert message or kind != kinds[0], "any damage to the first kind is reported"
+            if message:
                 follow(message, agent, backup)
             operator.wait()
             node_id = (agent.data_dir / "node-id").read_text()

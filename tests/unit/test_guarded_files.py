@@ -41,9 +41,21 @@ def test_a_file_without_a_guard_is_accepted_and_guarded(tmp_path: Path) -> None:
     assert read_guarded(path, int, "") == 2
 
 
-def test_a_deleted_file_starts_anew(tmp_path: Path) -> None:
+def test_a_deleted_file_is_refused_until_its_guard_is_deleted(tmp_path: Path) -> None:
     write_guarded(path := tmp_path / "file", b"1")
     path.unlink()
+    with pytest.raises(Corrupt, match=r"file is missing\. .* delete \S+/file\.guard, count again"):
+        read_guarded(path, int, "count again")
+    guard_of(path).unlink()
     assert read_guarded(path, int, "") is None
+
+
+def test_a_reset_by_deleting_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "file"
+    assert read_guarded(path, int, "", reset="counting starts again") is None
+    write_guarded(path, b"1")
+    path.unlink()
+    assert read_guarded(path, int, "", reset="counting starts again") is None
+    assert caplog.messages == [f"{path} was deleted, so counting starts again"]
     write_guarded(path, b"2")
     assert read_guarded(path, int, "") == 2

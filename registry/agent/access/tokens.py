@@ -89,7 +89,7 @@ def _read(path: Path) -> dict[str, str]:
     try:
         return read_guarded(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
     except (OSError, ValueError, msgspec.MsgspecError) as problem:
-        remedy = "repair it, or delete it and set the agent's tokens again"
+        remedy = f"repair it, or delete it and its guard, {_REMEDY}"
         raise StorageError(f"cannot read {path}: {problem}; {remedy}") from problem
 
 

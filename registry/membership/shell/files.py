@@ -25,6 +25,10 @@ from registry.membership.swim.crypto import KEY_SIZES, Keyring
 from registry.private_files import make_private_directory
 
 _REMEDY = "set `encrypt` to the gossip key that the cluster uses now, then start the agent"
+_RESET = (
+    "this agent uses the key in `encrypt`. If the cluster's key has changed, stop the agent, "
+    f"delete the file again, {_REMEDY}"
+)
 
 
 class PoolFiles:
@@ -83,7 +87,8 @@ class PoolFiles:
 def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
     """Return the keyring, or None if gossip is not encrypted. Raises `ConfigError`."""
     path = settings.keyring_file
-    stored = load_keyring(path) if path else ()
+    # Without a configured key, a deleted keyring would turn encryption off.
+    stored = load_keyring(path, _RESET if settings.keys else "") if path else ()
     keys = stored or settings.keys
     if not keys:
         return None
@@ -102,10 +107,10 @@ def open_keyring(settings: PoolSettings, log: logging.Logger) -> Keyring | None:
     return ring
 
 
-def load_keyring(path: Path) -> tuple[bytes, ...]:
+def load_keyring(path: Path, reset: str = "") -> tuple[bytes, ...]:
     """Return the keys in the file, or none without a file. Raises `ConfigError`, `Corrupt`."""
     try:
-        return read_guarded(path, lambda raw: _parse_keyring(raw, path), _REMEDY) or ()
+        return read_guarded(path, lambda raw: _parse_keyring(raw, path), _REMEDY, reset) or ()
     except OSError as problem:
         raise ConfigError(f"the keyring cannot be read: {problem}", file=str(path)) from problem
 

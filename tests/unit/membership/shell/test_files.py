@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from registry.errors import ConfigError
+from registry.errors import ConfigError, Corrupt
 from registry.membership.serf.snapshot import SnapshotWrite
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.files import (
@@ -26,6 +26,19 @@ from registry.membership.shell.files import (
 )
 
 A, B = b"a" * 16, b"b" * 32
+
+
+def opened_keys(path: Path, *configured: bytes) -> tuple[bytes, ...] | None:
+    settings = PoolSettings(
+        name="n1",
+        tags={},
+        bind=("127.0.0.1", 0),
+        compile_pattern=re.compile,
+        keys=configured,
+        keyring_file=path,
+    )
+    ring = open_keyring(settings, logging.getLogger("test"))
+    return None if ring is None else ring.keys
 
 
 def test_a_keyring_is_saved_and_only_its_owner_can_read_it(tmp_path: Path) -> None:
@@ -45,15 +58,16 @@ def test_a_keyring_that_others_can_read_is_protected_at_startup(tmp_path: Path) 
     write_keyring(path, [A])
     path.chmod(0o644)
     path.parent.chmod(0o755)
-    settings = PoolSettings(
-        name="n1",
-        tags={},
-        bind=("127.0.0.1", 0),
-        compile_pattern=re.compile,
-        keyring_file=path,
-    )
-    assert open_keyring(settings, logging.getLogger("test")) is not None
+    assert opened_keys(path) == (A,)
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
+
+
+def test_a_deleted_keyring_does_not_turn_encryption_off(tmp_path: Path) -> None:
+    write_keyring(path := tmp_path / "local.keyring", [A])
+    path.unlink()
+    with pytest.raises(Corrupt, match=r"local\.keyring is missing.* set `encrypt`"):
+        opened_keys(path)
+    assert opened_keys(path, B) == opened_keys(path) == (B,)
 
 
 def test_an_interrupted_write_does_not_block_the_next(tmp_path: Path) -> None:
