@@ -28,7 +28,7 @@ from registry.state.catalog.summaries import SumUpServices
 from registry.state.kv import KvGet
 from registry.state.machine import StateMachine, encode_query
 from registry.state.pages import Pages
-from registry.state.recent import ChangedAfter
+from registry.state.recent import LEADERSHIP, ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.topics import Waiter
 from registry.tasks import is_set_within
@@ -90,8 +90,11 @@ class Reads:
         deadline = loop.time() + options.wait_ms / 1000
         generation = self._machine.generation
         access, has_slept = self._access, False
+        # A deposed leader that is cut off applies no further change that could wake the read.
+        role = () if options.mode == "stale" else (LEADERSHIP,)
         while True:
-            with self._machine.topics.waiting(query.topics(self._machine.reader)) as waiter:
+            topics = (*query.topics(self._machine.reader), *role)
+            with self._machine.topics.waiting(topics) as waiter:
                 answer = self._share_answer if has_slept and options.takes_pages else self._answer
                 result = await answer(query, options, token)
                 left = deadline - loop.time()

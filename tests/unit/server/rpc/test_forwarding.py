@@ -169,6 +169,26 @@ async def test_a_cancelled_read_also_ends_at_the_leader(cluster: LocalCluster) -
         await until(lambda: leader.server.reads.blocking == 0, "the read ended at the leader")
 
 
+async def test_a_blocking_read_ends_at_a_leader_that_is_cut_off(cluster: LocalCluster) -> None:
+    """The other servers may elect a new leader, whose changes would never wake the read."""
+    leader = await cluster.leader()
+    await leader.server.write(KvSet(key=b"a", value=b"1"))
+    index = (await leader.server.read(KvGet(key=b"a"), ReadOptions())).index
+    async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+        default, stale = (
+            group.create_task(
+                outcome(value_of(leader, b"a", mode=mode, min_index=index, wait_ms=600_000))
+            )
+            for mode in ("default", "stale")
+        )
+        await until(lambda: leader.server.reads.blocking == 2)
+        others = [member for member in cluster.members if member is not leader]
+        await asyncio.gather(*map(cluster.kill, others))
+        assert isinstance(await default, NoLeader)
+        assert not stale.done()
+        stale.cancel()
+
+
 async def test_clients_continue_when_the_leader_dies(cluster: LocalCluster) -> None:
     """Unknown outcomes raise an error, acknowledged writes survive, reads keep blocking."""
     leader, follower = await cluster.leader(), await cluster.follower()
