@@ -26,7 +26,7 @@ from registry.agent.access.tokens import AgentTokens
 from registry.agent.facade import AgentFacade, Backend, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
-from registry.agent.gossip.joining import join_at_start, join_plans, keep_joining
+from registry.agent.gossip.joining import join_at_start, join_plans, keep_joining, stay_joined
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.identity import node_id, server_id
@@ -306,15 +306,19 @@ class AgentNode:
                     tasks.append(group.create_task(RemoteExec(facade).run()))
                 watches.replace(loaded.watches)
                 await self._join_at_start(pools)
-                tasks += [
-                    group.create_task(keep_joining(pools, plan)) for plan in join_plans(config)
-                ]
+                lan, wan = join_plans(config)
+                joins = (
+                    group.create_task(stay_joined(pools, lan, pools.missing_servers.noticed)),
+                    group.create_task(keep_joining(pools, wan)),
+                )
                 # Plugins use the HTTP API, so they start after it and stop before it.
                 await lifecycle.start()
                 try:
                     yield reloader
                 finally:
                     await lifecycle.stop()
+                for task in joins:
+                    task.cancel()  # a join would revoke the leave
                 await self._stop_gracefully(role, pools)
                 self._left.set()
                 for face in faces:

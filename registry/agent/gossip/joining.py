@@ -4,6 +4,9 @@
 others. It retries every `retry_interval`, up to `retry_max` times (0: no limit), and more often
 during the first interval (`retry_pauses`). One address that answers is enough, because gossip finds
 the other members. Host names are resolved for each attempt.
+
+Gossip retries failed members only at their old addresses. So an agent that misses its servers joins
+through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`).
 """
 
 from __future__ import annotations
@@ -28,6 +31,9 @@ EARLY_PAUSE_S = 0.2
 
 #: Random variation of each pause, so that agents that were started together spread their attempts.
 JITTER = 0.2
+
+#: Shortest pause between joins of an agent that misses servers. Gossip retries as often.
+REJOIN_PAUSE_S = 30.0
 
 #: Prefix of join strings that ask the API of a cloud for addresses.
 CLOUD_PREFIX = "provider="
@@ -114,7 +120,26 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
                 reason,
             )
         retries, logged = retries + is_counted, reason
-        await asyncio.sleep(pause_s * random.uniform(1 - JITTER, 1 + JITTER))
+        await _pause(pause_s)
+
+
+async def stay_joined(membership: Membership, plan: JoinPlan, is_needed: asyncio.Event) -> None:
+    """Like `keep_joining`. Afterwards, join again at intervals while `is_needed` is set.
+
+    `retry_max` does not limit those later attempts: the agent's checks must go on.
+    """
+    await keep_joining(membership, plan)
+    pause_s = max(REJOIN_PAUSE_S, plan.interval_ns / SECOND)
+    while plan.retry:
+        await is_needed.wait()
+        await _pause(pause_s)
+        if is_needed.is_set():
+            count, reasons = await _join_all(membership, plan.retry, wan=plan.wan)
+            logger.debug("servers are missing, joined again: agents=%d errors=%s", count, reasons)
+
+
+async def _pause(seconds: float) -> None:
+    await asyncio.sleep(seconds * random.uniform(1 - JITTER, 1 + JITTER))
 
 
 def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:

@@ -15,6 +15,7 @@ from contextlib import suppress
 import msgspec
 
 from registry.agent.gossip.events import NEW_LEADER
+from registry.agent.gossip.missing_servers import MissingServers
 from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import read_server
@@ -55,6 +56,7 @@ class Pools:
         self._on_event = on_event
         self.lan = GossipPool(lan)
         self.wan = GossipPool(wan) if wan is not None else None
+        self.missing_servers = MissingServers(is_server=read_server(lan.tags) is not None)
         #: For client agents: changes keys through a server, which is also in the WAN pool.
         self.ask_server_for_keys: Callable[[KeysCall, str], Awaitable[list[PoolKeys]]] | None = None
 
@@ -100,15 +102,19 @@ class Pools:
     async def _follow(self) -> None:
         with self.lan.listen() as events:
             for member in self.lan.members():
-                self._on_member(member)
+                self._member_changed(member)
             async for event in events:
                 if isinstance(event, MemberEvent):
                     member = event.member
                     if event.kind is MemberEventKind.REAP:
                         member = msgspec.structs.replace(member, status=MemberStatus.REAPED)
-                    self._on_member(member)
+                    self._member_changed(member)
                 elif isinstance(event, UserEvent):
                     self._on_event(event.name, event.payload)
+
+    def _member_changed(self, member: Member) -> None:
+        self.missing_servers.member_changed(member)
+        self._on_member(member)
 
     async def _flood(self, wan: GossipPool) -> None:
         """Add servers of the LAN pool to the WAN pool, after changes and at intervals."""

@@ -16,11 +16,14 @@ from registry.agent.gossip.joining import (
     join_plans,
     keep_joining,
     retry_pauses,
+    stay_joined,
 )
+from registry.agent.gossip.missing_servers import MissingServers
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
 from registry.values.durations import SECOND
-from registry.values.members import Member
+from registry.values.members import Member, MemberStatus
+from support.servers import until
 
 
 class Pool:
@@ -158,3 +161,43 @@ async def test_cloud_auto_join_is_refused_with_the_remedy() -> None:
     with pytest.raises(JoinFailed, match=r"provider 'aws'.* give addresses, or a DNS name"):
         await join_any(pool, ["provider=aws tag_key=x"], wan=False)
     assert pool.asked == []
+
+
+async def test_an_agent_joins_again_while_it_misses_servers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("registry.agent.gossip.joining.REJOIN_PAUSE_S", 0)
+    pool, is_needed = Pool("a"), asyncio.Event()
+    async with asyncio.TaskGroup() as group:
+        joining = group.create_task(stay_joined(pool, plan("a", most=1), is_needed))
+        await until(lambda: len(pool.asked) == 1)
+        pool.alive = ()
+        is_needed.set()
+        await until(lambda: len(pool.asked) > 5, "retry_max does not end these attempts")
+        is_needed.clear()
+        attempts = len(pool.asked)
+        for _ in range(10):  # without a pause, each attempt takes one turn
+            await asyncio.sleep(0)
+        assert len(pool.asked) == attempts
+        joining.cancel()
+
+
+@pytest.mark.parametrize(
+    ("changes", "by_server", "by_client"),
+    [
+        pytest.param("s1:alive s2:alive", False, False, id="all servers are alive"),
+        pytest.param("s1:alive s2:failed", True, False, id="one server has failed"),
+        pytest.param("s1:alive s1:failed c1:alive", True, True, id="the last server has failed"),
+        pytest.param("s1:failed s1:alive", False, False, id="a server has returned"),
+        pytest.param("s1:failed s1:left", False, True, id="the last server was removed"),
+        pytest.param("s1:alive c1:failed", False, False, id="a client has failed"),
+    ],
+)
+def test_who_searches_for_servers(changes: str, by_server: bool, by_client: bool) -> None:
+    server_tags = {"role": "consul", "port": "8300", "vsn": "2", "build": "1.8.4"}
+    for is_server, searches in (True, by_server), (False, by_client):
+        missing = MissingServers(is_server=is_server)
+        for name, status in (each.split(":") for each in changes.split()):
+            tags = server_tags if name.startswith("s") else {}
+            missing.member_changed(Member(name, "::1", 8301, tags, MemberStatus[status.upper()]))
+        assert missing.noticed.is_set() == searches
