@@ -140,6 +140,11 @@ STATE_RULES = {
         ],
         Seed(3, "--seconds 10"),
     ),
+    "deposed-reader": Rule(
+        "a blocking read sleeps on at a leader that was cut off",
+        [(Reads.read, "(LEADERSHIP,)", "()")],
+        Seed(0, "--seconds 1 --servers 3 --faults transfer cut_off_server"),
+    ),
     "leader-time": Rule(
         "each server applies commands with its own wall clock",
         [(StateMachine._apply_command, "command.now_ms", "int(__import__('time').time() * 1000)")],

@@ -9,10 +9,11 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from registry import builtins
+from registry.agent.client_backend import ClientBackend
 from registry.agent.node import AgentNode, FrontEnds
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
-from registry.agent.server_or_client import AgentRole, ServerRole
+from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
 from registry.config.settling import HostFacts
@@ -66,13 +67,14 @@ def _startup(keys: str) -> AgentStartup:
 
 
 class Agent(Host):
-    """`process`, `node`, `store`, `server` and `driver` belong to the latest start."""
+    """`process` and the objects of the agent belong to the latest start."""
 
     process: Process
     node: AgentNode
     store: SimulatedStore
     server: Server
     driver: RaftDriver
+    backend: ClientBackend  # only of a client agent
     _driver_process: Process | None = None
     _has_node = False  # right after a start, `node` is still that of the earlier process
     feature_level = FEATURE_LEVEL
@@ -238,4 +240,6 @@ class _ObservedNode(AgentNode):
         if isinstance(role := super()._role(), ServerRole):
             self.agent.observe(role.server.driver)
             self.agent.observe_duties(role.server)
+        elif isinstance(role, ClientRole):
+            self.agent.backend = role.backend
         return role

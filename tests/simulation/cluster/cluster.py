@@ -36,12 +36,11 @@ class Cluster:
         self.leases_void_until_s = 0.0
         #: An operator removes no server while another one replaces its disk.
         self.lacks_disk, self.removals = False, 0
-        ips = [f"10.0.0.{number}" for number in range(1, servers + 1)]
-        joining = {"retry_join": ips, "retry_interval": "1s"}
+        ips = {f"s{number}": f"10.0.0.{number}" for number in range(1, servers + 1)}
+        joining = {"retry_join": list(ips), "retry_interval": "1s"}
         keys = {"server": True, "bootstrap_expect": servers, "storage_engine": "simulated"}
         self.servers = [
-            Agent(self, f"s{number}", ip, joining | keys | server_keys)
-            for number, ip in enumerate(ips, 1)
+            Agent(self, name, ip, joining | keys | server_keys) for name, ip in ips.items()
         ]
         self.clients = [Agent(self, "c1", "10.0.1.1", joining)]
         #: Further servers, running or gone for good. See `faults/guests.py`.
@@ -85,3 +84,12 @@ class Cluster:
 
         await self.within(40, "recovery", error)  # an election takes 10 s, and may fail
         return replies[-1]
+
+    async def put(self, path: str, body: str | bytes = "") -> None:
+        """PUT to a healed cluster, repeatedly if needed."""
+
+        async def error() -> str:
+            reply = await self.http(self.leader() or self.any_agent(), "PUT", path, body)
+            return "" if reply.status == 200 else f"{path}: {reply}"
+
+        await self.within(40, "recovery", error)

@@ -6,7 +6,6 @@ import asyncio
 
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
-from simulation.faults.members import name_the_others
 
 
 def _some_servers(cluster: Cluster) -> list[Agent]:
@@ -14,34 +13,32 @@ def _some_servers(cluster: Cluster) -> list[Agent]:
     return cluster.chance.sample(running, min(len(running), cluster.chance.randint(1, 5)))
 
 
-async def _move(cluster: Cluster, servers: list[Agent], ips: list[str]) -> None:
+def change_addresses(cluster: Cluster, servers: list[Agent], ips: list[str]) -> None:
+    """Kill the servers, and give their hosts these addresses."""
     for server in servers:
         server.crash(loses_power=False)
         del cluster.network.hosts[server.ip]
     for server, ip in zip(servers, ips, strict=True):
         cluster.note("address changed", f"{server.name} from {server.ip} to {ip}")
         server.ip, cluster.network.hosts[ip] = ip, server
-    for agent in cluster.agents:
-        name_the_others(cluster, agent)
+
+
+def other_address(server: Agent) -> str:
+    """Servers move between the networks 10.0 and 10.1."""
+    _, net, rest = server.ip.split(".", 2)
+    return f"10.{1 - int(net)}.{rest}"
+
+
+async def _move(cluster: Cluster, servers: list[Agent], ips: list[str]) -> None:
+    change_addresses(cluster, servers, ips)
     for server in servers:
         await asyncio.sleep(cluster.chance.uniform(0, 2))
         server.start()
 
-    async def join_error() -> str:
-        path = f"/v1/agent/join/{cluster.chance.choice(cluster.servers).ip}"
-        reply = await cluster.http(cluster.clients[0], "PUT", path)
-        return "" if reply.status == 200 else f"{path}: {reply}"
-
-    # A server dials its former members only at its start. A client that was cut off at that time
-    # knows no valid address, so an operator has to name one.
-    await cluster.within(300, "recovery", join_error)
-
 
 async def new_addresses(cluster: Cluster) -> None:
-    """Servers move between the networks 10.0 and 10.1."""
     servers = _some_servers(cluster)
-    parts = [each.ip.split(".", 2) for each in servers]
-    await _move(cluster, servers, [f"10.{1 - int(net)}.{rest}" for _, net, rest in parts])
+    await _move(cluster, servers, [other_address(each) for each in servers])
 
 
 async def swapped_addresses(cluster: Cluster) -> None:

@@ -9,32 +9,24 @@ from simulation.checks.turns import TURN_ROWS_MAX, short_turns
 from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
-from simulation.faults import disks, forgeries, links, operators, processes
-
-
-async def _put(cluster: Cluster, path: str, body: str | bytes = "") -> None:
-    async def error() -> str:
-        reply = await cluster.http(cluster.leader() or cluster.any_agent(), "PUT", path, body)
-        return "" if reply.status == 200 else f"{path}: {reply}"
-
-    await cluster.within(40, "recovery", error)
+from simulation.faults import disks, forgeries, links, long_cuts, operators, processes
 
 
 async def missed_seal(cluster: Cluster) -> None:
     """Only a majority returns, and one of its servers has missed the migration to Raft."""
     if len(cluster.servers) != 3:
         return
-    await _put(cluster, f"/v1/operator/migrate?to={cluster.chance.choice(list(ENGINES))}")
+    await cluster.put(f"/v1/operator/migrate?to={cluster.chance.choice(list(ENGINES))}")
     await Recovery(cluster).verify()
     late, *others = sorted(cluster.servers, key=lambda each: each.driver.is_leader)
     async with asyncio.TaskGroup() as group:
-        migrating = group.create_task(_put(cluster, "/v1/operator/migrate?to=raft"))
+        migrating = group.create_task(cluster.put("/v1/operator/migrate?to=raft"))
         for _ in range(2000):  # the leader appends the seal only if all servers respond
             if migrating.done() or not others[-1].driver.configuration.segment.engine:
                 break
             await asyncio.sleep(0.0001)
         late.crash(loses_power=True)
-    await _put(cluster, "/v1/kv/drill")
+    await cluster.put("/v1/kv/drill")
     if any(len(each.driver.configuration.servers) != 3 for each in others):
         return  # autopilot has removed the late server, so it counts for no majority
     max(others, key=lambda each: each.driver.is_leader).crash(loses_power=True)
@@ -42,16 +34,16 @@ async def missed_seal(cluster: Cluster) -> None:
         cluster.note("seal missed", late.name)
     with cluster.engines.disturbed([late], Mishap.REFUSED, ""):  # the engine has the seal, too
         late.start()
-        await _put(cluster, "/v1/kv/drill")
+        await cluster.put("/v1/kv/drill")
 
 
 async def restore(cluster: Cluster) -> None:
     """Restore a snapshot during another fault. The saved value returns, and indexes rise."""
     chance, path = cluster.chance, "/v1/kv/drill"
     saved = chance.randbytes(chance.choice((1, 512 << 10)))
-    await _put(cluster, path, saved)
+    await cluster.put(path, saved)
     archive = await cluster.read("/v1/snapshot")
-    await _put(cluster, path, "later")
+    await cluster.put(path, "later")
     before = await cluster.read(f"{path}?raw&consistent")
     faults = (processes.crash, processes.crash_all, links.partition, operators.transfer)
     async with asyncio.TaskGroup() as group:
@@ -60,7 +52,7 @@ async def restore(cluster: Cluster) -> None:
     await Recovery(cluster).verify()
     if reply.status != 200:
         cluster.note("restore repeated")
-        await _put(cluster, "/v1/snapshot", archive.body)
+        await cluster.put("/v1/snapshot", archive.body)
     after = await cluster.read(f"{path}?raw&consistent")
     old, new = (int(each.headers[b"x-consul-index"]) for each in (before, after))
     if after.body != saved or new <= old:
@@ -77,14 +69,14 @@ async def big_tree(cluster: Cluster) -> None:
         added |= key_row(key)
     archive = archive_of(rows_of((await cluster.read("/v1/snapshot")).body) | added)
     with short_turns(cluster):
-        await _put(cluster, "/v1/snapshot", archive)
+        await cluster.put("/v1/snapshot", archive)
         names = (await cluster.read("/v1/kv/tree/?keys&consistent")).json()
         entries = (await cluster.read("/v1/kv/tree/?recurse&consistent")).json()
         if not keys == names == [each["Key"] for each in entries]:
             cluster.fail("restore", f"{len(names)} names, {len(entries)} entries of {len(keys)}")
         if not added.items() <= rows_of((await cluster.read("/v1/snapshot")).body).items():
             cluster.fail("restore", "a snapshot lacks restored rows")
-        await _put(cluster, "/v1/txn", '[{"KV": {"Verb": "delete-tree", "Key": "tree/"}}]')
+        await cluster.put("/v1/txn", '[{"KV": {"Verb": "delete-tree", "Key": "tree/"}}]')
         await Recovery(cluster).verify()
     cluster.note("big tree checked")
 
@@ -94,6 +86,8 @@ DRILLS = (
     disks.cloned_server,
     disks.damaged_table,
     forgeries.forged_gossip,
+    long_cuts.cut_off_server,
+    long_cuts.unseen_move,
     missed_seal,
     restore,
 )

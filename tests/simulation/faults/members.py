@@ -11,8 +11,8 @@ from simulation.faults.processes import stop_and_start
 
 
 def name_the_others(cluster: Cluster, agent: Agent) -> None:
-    """Gossip never dials a member that has left or moved, so that member must join by itself."""
-    agent.keys["retry_join"] = sorted(each.ip for each in cluster.agents if each is not agent)
+    """Gossip never dials a member that has left, so that member must join by itself."""
+    agent.keys["retry_join"] = sorted(each.name for each in cluster.agents if each is not agent)
 
 
 async def rolling_restart(cluster: Cluster) -> None:

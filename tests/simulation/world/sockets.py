@@ -166,7 +166,10 @@ class SocketCalls:
         sock.set_reader(None)
 
     async def getaddrinfo(self, host: str, port: int, *, type: int = 0) -> list[Any]:
+        """The name of a host resolves to its present address."""
+        named = {each.name: ip for ip, each in self.host.network.hosts.items()}
         try:
-            return [(socket.AF_INET, type, 0, "", (str(ipaddress.IPv4Address(host)), port))]
+            ip = str(ipaddress.IPv4Address(named.get(host, host)))
+            return [(socket.AF_INET, type, 0, "", (ip, port))]
         except ValueError:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known") from None
