@@ -80,7 +80,9 @@ class Stub:
 
         class Handler(BaseHTTPRequestHandler):
             def handle_any(self) -> None:
-                body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
+                body = self.rfile.read(length := int(self.headers.get("Content-Length") or 0))
+                if len(body) < length:
+                    return  # the sender was killed in the middle of its request
                 headers = {name.lower(): value for name, value in self.headers.items()}
                 request = StubRequest(self.command, self.path, body, headers)
                 stub.requests.append(request)
