@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import asdict
 from importlib import import_module
-from itertools import takewhile
+from itertools import chain, islice, takewhile
 
 from mutations.table import RULES
 from simulation.cluster.engine import ENGINES
@@ -23,6 +23,10 @@ from simulation.faults.starts import STARTS
 from simulation.scenario import Options, Outcome, simulate
 
 _PROGRESS_S = 10
+
+#: Some runs leave objects behind that the garbage collector scans after each further run. After
+#: 3,000 runs in one process, a seed took a third longer. New processes start without them.
+_SEEDS_PER_POOL = 400
 
 
 def seed_range(text: str) -> range:
@@ -67,6 +71,11 @@ def _outcomes(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Out
     if jobs <= 1:
         yield from (simulate(seed, options) for seed in seeds)
         return
+    for first in seeds:
+        yield from _pooled(chain([first], islice(seeds, _SEEDS_PER_POOL - 1)), options, jobs)
+
+
+def _pooled(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Outcome]:
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
         started: deque[Future[Outcome]] = deque()
         for seed in seeds:
