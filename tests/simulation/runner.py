@@ -24,8 +24,8 @@ from simulation.scenario import Options, Outcome, simulate
 
 _PROGRESS_S = 10
 
-#: Some runs leave objects behind that the garbage collector scans after each further run. After
-#: 3,000 runs in one process, a seed took a third longer. New processes start without them.
+#: Some runs leave objects behind that the garbage collector scans after each further run. A
+#: process had grown to 590 MB after 3,000 runs. New processes start without these objects.
 _SEEDS_PER_POOL = 400
 
 

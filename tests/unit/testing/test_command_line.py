@@ -1,4 +1,4 @@
-"""The HTTP server that stands in for an agent or a receiver in tests."""
+"""The HTTP server that replaces an agent or a receiver in tests."""
 
 import socket
 
