@@ -2,9 +2,7 @@
 
 The requests go to a new agent, with and without a data directory, and to a follower and a client
 agent of a cluster with three servers. `make conformance-campaign` repeats this several times in
-random order. The recordings are outside the repository: beside the checkout, or in the directory
-`REGISTRY_CONFORMANCE`. Without them the tests are skipped.
-`REGISTRY_LOG_ENGINE` selects the engine.
+random order. `REGISTRY_LOG_ENGINE` selects the engine.
 """
 
 from __future__ import annotations
@@ -24,15 +22,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from registry.client import Client, Settings
-from registry.testing.agent_cluster import AgentCluster, Host
-from registry.testing.process import AgentProcess
-from support import comparing_agent
-from support.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
-from support.recordings import (
+from conformance.departures import SETTINGS
+from conformance.recordings import (
     IN_A_CLUSTER,
     ON_A_CLIENT,
-    SETTINGS,
     Case,
     Recording,
     case_count,
@@ -40,13 +33,13 @@ from support.recordings import (
     recordings_of,
     write,
 )
+from registry.client import Client, Settings
+from registry.testing.agent_cluster import AgentCluster, Host
+from registry.testing.process import AgentProcess
+from support import comparing_agent
+from support.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
 
-KIT = Path(
-    os.environ.get(
-        "REGISTRY_CONFORMANCE",
-        Path(__file__).resolve().parents[2].parent / "shared" / "conformance",
-    )
-)
+KIT = Path(__file__).resolve().parent
 ROUNDS = int(os.environ.get("REGISTRY_CONFORMANCE_ROUNDS", "1"))
 
 PROGRAM = f"{sys.executable} -m registry"
@@ -60,20 +53,6 @@ JOBS_MAX = 12
 ALLOWED = {"enable_script_checks": True, "disable_remote_exec": False}
 # It waits a minute until a token expires, so only the campaign replays it.
 SLOW_AREA = "token-expiry"
-
-# Runs a program of the kit with the YAML parser in C. The default one takes 3 s for the cases.
-WITH_FAST_YAML = """
-import functools, os, runpy, sys, yaml
-yaml.safe_load = functools.partial(yaml.load, Loader=yaml.CSafeLoader)
-del sys.argv[0]
-sys.path[0] = os.path.dirname(sys.argv[0])
-runpy.run_path(sys.argv[0], run_name="__main__")
-"""
-
-pytestmark = [
-    pytest.mark.skipif(not KIT.is_dir(), reason=f"the recorded conversations are not at {KIT}"),
-    pytest.mark.timeout(300),
-]
 
 
 def agent_command(program: str, mode: str) -> str:
@@ -96,8 +75,8 @@ def engine_case() -> list[Recording]:
 def replay(program: str, *arguments: str) -> str:
     """Run a program of the kit and return its output, which ends with `N passed, N failed`."""
     done = subprocess.run(
-        # do not write bytecode beside the kit
-        [sys.executable, "-B", "-c", WITH_FAST_YAML, str(KIT / program), *arguments],
+        [sys.executable, "-m", f"conformance.{program}", *arguments],
+        cwd=KIT.parent,
         capture_output=True,
         text=True,
         timeout=280,
@@ -132,7 +111,7 @@ def test_http(mode: str, number: int, tmp_path: Path) -> None:
     count = case_count(folder, dev=mode == "dev")
     with comparing(tmp_path) if mode == "server" else nullcontext(PROGRAM) as program:
         agent = agent_command(program, mode)
-        output = replay("replay.py", "--cases", str(folder), "--agent", agent, "--shuffle")
+        output = replay("replay", "--cases", str(folder), "--agent", agent, "--shuffle")
         assert_passed(output, count)
 
 
@@ -164,7 +143,7 @@ class Replayed:
         """Run the cases, and return the output and the number of cases that must pass."""
         folder = str(self._folders[serial])
         at_once = ("--jobs", str(JOBS_MAX // 2))
-        output = replay("replay.py", "--url", self._url, "--cases", folder, "--shuffle", *at_once)
+        output = replay("replay", "--url", self._url, "--cases", folder, "--shuffle", *at_once)
         return output, self._counts[serial]
 
 
@@ -194,7 +173,7 @@ def test_few_cases_need_a_single_server(kind: str) -> None:
 def replay_command_lines(*arguments: str) -> str:
     second = f"{PROGRAM} agent -data-dir {{data_dir}} -config-dir {{config_dir}}"
     own = ("--cli", PROGRAM, "--program", "registry", "--client-agent", second)
-    return replay("replay_cli.py", *own, "--shuffle", *arguments)
+    return replay("replay_cli", *own, "--shuffle", *arguments)
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
@@ -229,7 +208,7 @@ def access_control_cases(kind: str, folder: Path, program: str = PROGRAM) -> tup
 def test_http_with_access_control(number: int, tmp_path: Path) -> None:
     with comparing(tmp_path) as program:
         arguments, count = access_control_cases("cases-acl", tmp_path / "cases", program)
-        assert_passed(replay("replay.py", *arguments, "--shuffle"), count)
+        assert_passed(replay("replay", *arguments, "--shuffle"), count)
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
@@ -257,6 +236,4 @@ def test_enforcement_in_a_cluster(tmp_path: Path) -> None:
         agent.client = Client(Settings(address=agent.http_address, token=master))
     with cluster:
         for agent in (cluster.followers()[0], cluster.clients[0]):
-            assert_passed(
-                replay("replay.py", "--url", url_of(agent), "--cases", str(folder)), count
-            )
+            assert_passed(replay("replay", "--url", url_of(agent), "--cases", str(folder)), count)

@@ -16,11 +16,10 @@ from urllib.parse import parse_qs, urlsplit
 
 import yaml
 
+from conformance.departures import read_areas
+
 Case = dict[str, object]
 Step = dict[str, object]
-
-# The file of a folder that has the configuration of the server, instead of cases.
-SETTINGS = "set.yaml"
 
 # These paths list the servers, or the members, of the whole cluster.
 WHOLE_CLUSTER = frozenset(
@@ -65,12 +64,6 @@ def _tells_that_it_is_a_server(step: Step) -> bool:
     return False
 
 
-def _asks_for_a_newer_verb(step: Step) -> bool:
-    operations = step.get("json")
-    return path_of(step) == "/v1/txn" and "get-or-empty" in str(operations)
-
-
-SUPERSEDED = Rule("newer clients rely on the verb get-or-empty", _asks_for_a_newer_verb)
 IN_A_CLUSTER = Rule("lists the local agent as the only server", _lists_the_only_server)
 ON_A_CLIENT = Rule("names the local agent a server", _tells_that_it_is_a_server)
 
@@ -89,19 +82,11 @@ class Recording:
 
 
 def recordings_of(folder: Path) -> list[Recording]:
-    """Return the recorded cases in `folder`, without superseded ones."""
-    recordings = []
-    for area, cases in _read(folder):
-        excluded = {
-            str(case["name"]): why for case in cases if (why := _why_not(case, (SUPERSEDED,)))
-        }
-        kept = tuple(
-            {**case, "serial": True} if case["name"] in _DISTURBING else case
-            for case in cases
-            if case["name"] not in excluded
-        )
-        recordings.append(Recording(area, kept, excluded))
-    return recordings
+    """Return the recorded cases in `folder`, with the departures."""
+    return [
+        Recording(area, tuple(map(_alone_if_disturbing, cases)), {})
+        for area, cases in _read(folder)
+    ]
 
 
 def recordings_for(folder: Path, *rules: Rule) -> list[Recording]:
@@ -110,7 +95,7 @@ def recordings_for(folder: Path, *rules: Rule) -> list[Recording]:
     for one in recordings_of(folder):
         excluded = {str(case["name"]): why for case in one.cases if (why := _why_not(case, rules))}
         kept = tuple(_with_stale_reads(case) for case in one.cases if case["name"] not in excluded)
-        recordings.append(Recording(one.area, kept, one.excluded | excluded))
+        recordings.append(Recording(one.area, kept, excluded))
     return recordings
 
 
@@ -144,9 +129,11 @@ def path_of(step: Step) -> str:
 
 @cache
 def _read(folder: Path) -> list[tuple[str, list[Case]]]:
-    texts = [path.read_text() for path in sorted(folder.glob("*.yaml")) if path.name != SETTINGS]
-    documents = [yaml.load(text, Loader=yaml.CSafeLoader) for text in texts]
-    return [(document["area"], document["cases"]) for document in documents]
+    return [(document["area"], document["cases"]) for document in read_areas(folder)]
+
+
+def _alone_if_disturbing(case: Case) -> Case:
+    return {**case, "serial": True} if case["name"] in _DISTURBING else case
 
 
 def _why_not(case: Case, rules: tuple[Rule, ...]) -> str:

@@ -1,0 +1,35 @@
+"""Read recordings, and apply the departures of `departures.yaml` to them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+#: The file of a folder that has the configuration of the server, instead of cases.
+SETTINGS = "set.yaml"
+
+
+def read_yaml(path: Path) -> Any:
+    """Parse a file with the parser in C. The default one takes 3 s for the cases."""
+    return yaml.load(path.read_text(), Loader=yaml.CSafeLoader)
+
+
+DEPARTURES: list[dict[str, Any]] = read_yaml(Path(__file__).with_name("departures.yaml"))
+
+
+def recorded_areas(folder: Path) -> list[dict[str, Any]]:
+    """Return the files of a folder as they were recorded: `{"area": …, "cases": […]}`."""
+    return [read_yaml(path) for path in sorted(folder.glob("*.yaml")) if path.name != SETTINGS]
+
+
+def read_areas(folder: Path) -> list[dict[str, Any]]:
+    """Return the files of a folder with the steps that the registry has to pass."""
+    areas = recorded_areas(folder)
+    cases = {case["name"]: case for area in areas for case in area["cases"]}
+    for departure in DEPARTURES:
+        for name in departure["cases"].keys() & cases.keys():
+            for number, changes in departure["cases"][name].items():
+                cases[name]["steps"][number - 1].update(changes)
+    return areas

@@ -1,0 +1,37 @@
+"""The recordings are unchanged, and each departure from them is explained to users."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from pathlib import Path
+
+from conformance.departures import DEPARTURES, recorded_areas
+
+HERE = Path(__file__).resolve().parent
+SETS = ("cases", "cases-acl", "cli", "cli-acl")
+RECORDINGS_SHA256 = "bac5e16dc4a6fefc7ed4a8feeb8265b02622df9c186c84704869b852de4fb285"
+
+
+def test_recordings_are_unchanged() -> None:
+    files = [path for name in SETS for path in sorted((HERE / name).glob("*.yaml"))]
+    digest = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()
+    assert digest == RECORDINGS_SHA256, "undo the edit, and add an entry to departures.yaml"
+
+
+def test_each_departure_changes_recorded_steps() -> None:
+    areas = [area for name in SETS for area in recorded_areas(HERE / name)]
+    steps = {case["name"]: case["steps"] for area in areas for case in area["cases"]}
+    for departure in DEPARTURES:
+        assert departure["cases"], departure["what"]
+        for name, changed in departure["cases"].items():
+            for number, changes in changed.items():
+                recorded = steps[name][number - 1]
+                assert recorded | changes != recorded, f"{name}, step {number}"
+
+
+def test_users_find_each_departure() -> None:
+    text = (HERE.parents[1] / "registry" / "docs" / "compatibility.md").read_text()
+    table = text.partition("\n# Departures on purpose\n")[2].partition("\n# ")[0]
+    rows = re.findall(r"(?m)^\| (.+) \| (.+) \|$", table)[1:]
+    assert sorted(rows) == sorted((each["what"], each["why"]) for each in DEPARTURES)
