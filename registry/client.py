@@ -7,17 +7,17 @@ response.
 
 from __future__ import annotations
 
-import http.client
 import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, BinaryIO
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from registry.connector import AgentUnreachable, Connector, Settings, environment
 from registry.errors import RegistryError, Rejected, RemoteProtocolError
 from registry.event_stream import StreamEvent, read_events
+from registry.values.paths import key_path
 
 __all__ = [
     "AgentUnreachable",
@@ -28,9 +28,6 @@ __all__ = [
     "environment",
     "key_path",
 ]
-
-#: The limit that browsers use.
-REDIRECTS_MAX = 10
 
 #: How long `follow` waits for a change before it asks again, and the extra time that it allows for
 #: the response. An agent adds up to a sixteenth to the first, so that its clients do not all return
@@ -96,14 +93,6 @@ class Response:
         return int(self.headers.get("x-consul-index", "0"))
 
 
-def key_path(*parts: str) -> str:
-    """Quote path segments for a URL. Slashes inside a KV key are kept.
-
-    Bytes of an argument that are not UTF-8 (surrogates in Python) keep their value.
-    """
-    return "/".join(quote(part, safe="/", errors="surrogateescape") for part in parts)
-
-
 class Client:
     """Calls to one agent. Thread-safe: every call opens its own connection."""
 
@@ -145,16 +134,9 @@ class Client:
         if json_body is not None:
             body = json.dumps(json_body).encode()
         target = self._target(method, path, parameters)
-        for _ in range(1 + REDIRECTS_MAX):
-            with self._connector.send(method, target, timeout, body, headers) as raw:
-                received = {name.lower(): value for name, value in raw.getheaders()}
-                response = Response(raw.status, received, raw.read())
-            place = response.headers.get("location", "")
-            if response.status != http.client.MOVED_PERMANENTLY or not place.startswith("/"):
-                break
-            # Agents redirect paths with two slashes in a row. The next request is a GET, whatever
-            # the first one was: existing scripts use clients that do this.
-            method, target, body = "GET", place, None
+        with self._connector.send(method, target, timeout, body, headers) as raw:
+            received = {name.lower(): value for name, value in raw.getheaders()}
+            response = Response(raw.status, received, raw.read())
         if response.status not in accept:
             raise ApiError(response.status, response.text, response.headers.get(_DENIED, ""))
         return response

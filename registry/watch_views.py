@@ -11,7 +11,8 @@ import json
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+
+from registry.values.paths import key_path
 
 #: Pause after n failures in a row: n * n times the first value, up to the second.
 RETRY_S, RETRY_S_MAX = 5.0, 180.0
@@ -75,8 +76,11 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     path, required, _ = WATCH_TYPES[kind]
     if kind == "checks":
         service, state = given.get("service"), given.get("state", "any")
-        path += f"checks/{service}" if service else f"state/{state}"
-    return quote(path + given.get(required, "")), {
+        path = key_path(path, "checks", service) if service else key_path(path, "state", state)
+    elif required:
+        name = given[required]  # Consul's client drops one slash before a key
+        path = key_path(path, name.removeprefix("/") if path == "/v1/kv/" else name)
+    return path, {
         "recurse": kind == "keyprefix",
         "tag": list(given.get("tag", ())),
         "passing": given.get("passingonly"),

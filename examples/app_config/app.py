@@ -18,7 +18,7 @@ import json
 import sys
 from collections.abc import Iterator
 
-from registry.client import Client
+from registry.client import Client, key_path
 
 
 def configurations(client: Client, prefix: str) -> Iterator[dict[str, str]]:
@@ -28,7 +28,7 @@ def configurations(client: Client, prefix: str) -> Iterator[dict[str, str]]:
     """
     last = None
     answers = client.follow(
-        f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404), on_failure=report_failure
+        key_path("/v1/kv", prefix), {"recurse": True}, accept=(200, 404), on_failure=report_failure
     )
     for answer in answers:
         entries = answer.json() if answer.status == 200 else []

@@ -50,6 +50,7 @@ T = TypeVar("T")
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
+HTML_TYPE = "text/html; charset=utf-8"
 
 LAST_CONTACT = "X-Consul-Lastcontact"
 
@@ -159,6 +160,8 @@ class ApiRequest(msgspec.Struct, frozen=True):
     packet: bytes = b""
     #: Writes a finished response at once. The handler must still return that response.
     send_early: Callable[[ApiResponse], None] | None = None
+    #: The path and the query string as the client sent them.
+    raw_target: tuple[bytes, bytes] = (b"", b"")
 
     @property
     def token(self) -> str:

@@ -39,9 +39,8 @@ def one_of(*texts: str) -> Schema:
 
 
 TEXT: Final[Schema] = {"type": "string"}
-#: Schema of a parameter without a value.
-PRESENT: Final[Schema] = one_of("")
 BOOLEAN: Final[Schema] = one_of("true", "false", "1", "0")
+FLAG: Final[Schema] = one_of("", *BOOLEAN["enum"])
 UINT64: Final[Schema] = {"type": "integer", "minimum": 0, "maximum": (1 << 64) - 1}
 BYTES: Final[Schema] = {"type": "string", "format": "binary"}
 
@@ -50,6 +49,11 @@ NOTHING: Final = None
 
 #: Response headers of reads. `X-Consul-Index` is the value for the next request's `index`.
 INDEX_HEADERS: Final = ("X-Consul-Index", "X-Consul-KnownLeader", "X-Consul-LastContact")
+
+_FLAG_VALUES: Final = {
+    **dict.fromkeys(("1", "t", "true", "yes", "on"), True),
+    **dict.fromkeys(("0", "f", "false", "no", "off"), False),
+}
 
 _GAP: Final = re.compile('"…"|…')
 _SYNTAX: Final = re.compile(r"[\\^$.|?*+()\[\]{}]")
@@ -78,6 +82,9 @@ class Refusal(msgspec.Struct, frozen=True):
     def pattern(self) -> str:
         """Return the text as an unanchored regular expression in the dialect of JSON Schema."""
         return r"[\s\S]*".join(_SYNTAX.sub(r"\\\g<0>", part) for part in self.text.split("…"))
+
+
+_UNCLEAR_FLAG: Final = Refusal(400, "Invalid value for ?…: it has to be either true or false")
 
 
 def rejections(*texts: str) -> tuple[Refusal, ...]:
@@ -126,13 +133,35 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
         return (self.missing, *self.refusals) if self.missing else self.refusals
 
 
-class QueryFlag(Parameter, frozen=True):
-    """A query parameter that is on if it is present, whatever its value."""
+def parse_bool(text: str) -> bool:
+    """Parse the value of a flag. Raise `ValueError` with Go's reason."""
+    if (value := _FLAG_VALUES.get(text.lower())) is None:
+        raise ValueError("invalid syntax")
+    return value
 
-    schema: Schema = msgspec.field(default_factory=lambda: PRESENT)
+
+class QueryFlag(Parameter, frozen=True):
+    """A query parameter that is on if it is present, unless its value is false, such as `0`."""
+
+    schema: Schema = msgspec.field(default_factory=lambda: FLAG)
+    #: Whether an unclear value is refused. Otherwise it means true, as in Consul.
+    #: Set it for each flag that decides what a request changes.
+    is_strict: bool = False
 
     def of(self, request: ApiRequest) -> bool:
-        return self.name in request.query.names
+        return self.name in request.query.names and self._value(request.query.get_all(self.name))
+
+    def _value(self, texts: list[str]) -> bool:
+        try:
+            (value,) = {parse_bool(text or "true") for text in texts}
+        except ValueError:  # also for contradicting values
+            if self.is_strict:
+                raise _UNCLEAR_FLAG.error(self.name) from None
+            return True
+        return value
+
+    def all_refusals(self) -> tuple[Refusal, ...]:
+        return (*self.refusals, _UNCLEAR_FLAG) if self.is_strict else self.refusals
 
 
 class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):

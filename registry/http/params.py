@@ -9,7 +9,6 @@ from typing import Final
 
 import msgspec
 
-from registry.goflags import BOOLEANS
 from registry.http.errors import NO_LEADER
 from registry.http.filter import TOO_LARGE
 from registry.http.operations import (
@@ -21,6 +20,7 @@ from registry.http.operations import (
     QueryFlag,
     Refusal,
     one_of,
+    parse_bool,
 )
 from registry.values.durations import DURATION, parse_duration
 
@@ -42,13 +42,6 @@ def parse_uint(text: str) -> int:
     return number
 
 
-def parse_bool(text: str) -> bool:
-    """Parse a boolean as Go does. Raise `ValueError` with Go's reason."""
-    if text not in BOOLEANS:
-        raise ValueError("invalid syntax")
-    return BOOLEANS[text]
-
-
 def _parse_reason(text: str) -> str:
     if len(text) > REASON_CHARACTERS_MAX:
         raise ValueError("too long")
@@ -63,7 +56,8 @@ def uint_parameter(name: str, about: str, invalid: Refusal | None = None) -> Par
 
 def _absent(name: str, reason: str) -> Parameter:
     refusal = Refusal(400, f'Bad request: Invalid query parameter: "{name}" - {reason}')
-    return QueryFlag(name, "Not supported: only an empty value is accepted.", refusals=(refusal,))
+    about = "Not supported: only an empty value is accepted."
+    return Parameter(name, about, one_of(""), refusals=(refusal,))
 
 
 # Everywhere

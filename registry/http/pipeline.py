@@ -43,7 +43,7 @@ from registry.http.kept.repeated_writes import RepeatedWrite, RepeatedWrites
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
-from registry.http.routing import Match, RoutedPattern, Router, is_printable, location
+from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
 from registry.http.targets import resolve
 from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
@@ -57,13 +57,18 @@ _SHOWN_URL_MAX = 2048
 
 BLOCKED = "Endpoint is blocked by agent configuration"
 RESTRICTED = "Access is restricted"
+NOT_REDIRECTED = (
+    "A write is never redirected: remove the doubled slash or the dots from the path of the "
+    "endpoint, or add its final slash"
+)
+
+#: A PUT to these paths introduces the name that follows.
+_NEW_NAMES = (KEY_PATTERN, "/v1/event/fire/", "/v1/agent/join/")
 
 #: Endpoints at which Consul sends the index headers also with a denial.
 _INDEXED_DENIALS = tuple(
     f"/v1/{name}" for name in ("acl", "catalog", "coordinate", "health", "query", "session")
 )
-
-HTML_TYPE = "text/html; charset=utf-8"
 
 #: Default size limit of a request body.
 BODY_BYTES_MAX = 8 << 20
@@ -230,25 +235,33 @@ class RequestPipeline:
             response = text_response("Not Found", 404)
         elif is_escaped and _BAD_ESCAPE.search(incoming.raw_path):
             response = text_response("400 Bad Request", 400)
-        elif self._filter_unprintable and not is_printable(path):
+        elif self._is_unprintable(incoming.method, path):
             response = ApiResponse(400)
-        elif (target := self.router.redirect(path)) is not None:
-            response = redirection(incoming.method, location(target, incoming.query))
-        elif (match := self.router.find(path)) is None:
-            response = ApiResponse(404)
-        else:
+        elif (match := self.router.route(incoming.method, path, incoming.raw_path)) is not None:
             return await self._serve(incoming, path, match)
+        elif (target := self.router.redirect(incoming.raw_path)) is None:
+            response = ApiResponse(404)
+        elif incoming.method in READING:
+            response = redirection(incoming.method, location(target, incoming.query))
+        else:
+            response = text_response(NOT_REDIRECTED, 400)
         if await self.router.load(path):
             return await self.answer(incoming)
         return self._with_head(response)
 
+    def _is_unprintable(self, method: str, path: str) -> bool:
+        """Whether the filter refuses the path. A name from a body can still be read and removed."""
+        if not self._filter_unprintable or is_printable(path):
+            return False
+        return not path.startswith("/v1/") or (method == "PUT" and path.startswith(_NEW_NAMES))
+
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
-        pretty = self._pretty_always or PRETTY.name in request.query.names
+        pretty = self._pretty_always or PRETTY.of(request)
         await format_body(response, pretty, request.headers.get("accept-encoding"))
         self._with_head(response)
 
     def _finish_short(self, request: ApiRequest, response: ApiResponse) -> None:
-        pretty = self._pretty_always or PRETTY.name in request.query.names
+        pretty = self._pretty_always or PRETTY.of(request)
         format_short_body(response, pretty, request.headers.get("accept-encoding"))
         self._with_head(response)
 
@@ -283,6 +296,7 @@ class RequestPipeline:
             agent=agent,
             method=incoming.method,
             path=path,
+            raw_target=(incoming.raw_path, incoming.query),
             argument=match.argument,
             query=query,
             headers=incoming.headers,
@@ -376,17 +390,6 @@ def _error_response(
     is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
     if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
         response.headers.extend(NOTHING_READ)
-    return response
-
-
-def redirection(method: str, target: str) -> ApiResponse:
-    response = ApiResponse(301, headers=[("Location", target)])
-    if method in ("GET", "HEAD"):
-        response.content_type = HTML_TYPE
-    if method == "GET":
-        from html import escape  # late: its tables are large
-
-        response.body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n'.encode()
     return response
 
 

@@ -648,5 +648,5 @@ def _split_target(target: bytes) -> tuple[bytes, bytes]:
         with suppress(httptools.HttpParserInvalidURLError):
             url = httptools.parse_url(target)
             return url.path or b"/", url.query or b""
-    path, _, query = target.partition(b"#")[0].partition(b"?")
+    path, _, query = target.partition(b"?")  # clients send no fragment: "#" is part of a name
     return path, query

@@ -1,7 +1,8 @@
 """Finds the endpoint for a path, with Consul's rules for paths (compatibility.md, section 1.1).
 
-A pattern is an exact path, or a prefix that ends in "/"; the longest match wins. If a path only
-lacks the final slash of a pattern, or is not normalized, the client is redirected (301).
+A pattern is an exact path, or a prefix that ends in "/"; the longest match wins. In the API, the
+rest of the path is a name and is never normalized: `a//b` and `a/../b` are names like any other.
+A path that finds its endpoint only after normalization, or with a final slash, has a `redirect`.
 """
 
 from __future__ import annotations
@@ -13,14 +14,17 @@ from urllib.parse import quote
 
 import msgspec
 
-from registry.http.api import Handler, Route, Routes
+from registry.http.api import HTML_TYPE, ApiResponse, Handler, Route, Routes, decode_path
 from registry.http.operations import Operation
 
 #: Order of methods in `Allow`.
 METHOD_ORDER = ("GET", "POST", "PUT", "DELETE")
 
-#: Characters that stay unescaped in the path of a Location header.
-_SAFE_IN_PATH = "$&+,/:;=@~"
+#: Characters that stay unescaped in the path of a Location header, which is escaped already.
+_SAFE_IN_PATH = "$&+,/:;=@~%"
+
+#: Outside of the API, the rest of a path may be the name of a file.
+_API = "/v1/"
 
 
 class RoutedPattern(msgspec.Struct, frozen=True):
@@ -64,7 +68,7 @@ class Router:
         needed = [
             (starts, load)
             for starts, load in self._deferred.items()
-            if path is None or clean_path(path).startswith(starts)
+            if path is None or path.startswith(starts) or clean_path(path).startswith(starts)
         ]
         for starts, load in needed:
             self._include_deferred(starts, await asyncio.to_thread(load))
@@ -98,21 +102,40 @@ class Router:
         return [self._patterns[pattern] for pattern in sorted(self._patterns)]
 
     def find(self, path: str) -> Match | None:
-        """Return the endpoint for a normalized path, with the rest of the path as argument."""
+        """Return the endpoint for a decoded path, with the rest of the path as argument."""
         if path in self._patterns:
             return Match(self._patterns[path], "")
-        slash = self._length_max
+        return self._find_prefix(path, self._length_max)
+
+    def _find_prefix(self, path: str, length_max: int) -> Match | None:
+        slash = length_max
         while (slash := path.rfind("/", 0, slash)) > 0:  # the pattern "/" is no prefix
             if endpoint := self._patterns.get(path[: slash + 1]):
                 return Match(endpoint, path[slash + 1 :])
         return None
 
-    def redirect(self, path: str) -> str | None:
-        """Return the path to redirect to, or None if `path` needs no redirect."""
-        clean = clean_path(path)
-        if clean + "/" in self._patterns and clean not in self._patterns:
-            return clean + "/"
-        return clean if clean != path else None
+    def route(self, method: str, path: str, raw_path: bytes) -> Match | None:
+        """Return the endpoint that answers a request. None: try `redirect`, or else it is a 404."""
+        match = self.find(path)
+        if match is None or not (path.startswith(_API) or clean_path(path) == path):
+            return None
+        if method in match.endpoint.handlers:
+            return match
+        pattern = match.endpoint.pattern
+        if not raw_path.startswith(pattern.encode()):
+            # An escaped name that looks like an endpoint: `/v1/agent/service/deregister%2Fx`.
+            shorter = self._find_prefix(path, len(pattern) - 1)
+            if shorter is not None and method in shorter.endpoint.handlers:
+                return shorter
+        return match if self.redirect(raw_path) is None else None
+
+    def redirect(self, raw_path: bytes) -> bytes | None:
+        """Return the normal form of an escaped path, or None if it has that form already."""
+        clean = clean_path(raw_path.decode("latin-1")).encode("latin-1")
+        path = decode_path(clean)
+        if path + "/" in self._patterns and path not in self._patterns:
+            return clean + b"/"
+        return clean if clean != raw_path else None
 
 
 def clean_path(path: str) -> str:
@@ -132,7 +155,18 @@ def is_printable(path: str) -> bool:
     return path.encode("utf-8", "surrogateescape").decode("utf-8", "replace").isprintable()
 
 
-def location(path: str, query: bytes) -> str:
-    """Return the path and query, escaped for a Location header."""
-    target = quote(path.encode("utf-8", "surrogateescape"), safe=_SAFE_IN_PATH)
+def location(raw_path: bytes, query: bytes) -> str:
+    """Return an escaped path and its query as the value of a Location header."""
+    target = quote(raw_path, safe=_SAFE_IN_PATH)
     return f"{target}?{query.decode('latin-1')}" if query else target
+
+
+def redirection(method: str, target: str) -> ApiResponse:
+    response = ApiResponse(301, headers=[("Location", target)])
+    if method in ("GET", "HEAD"):
+        response.content_type = HTML_TYPE
+    if method == "GET":
+        from html import escape  # late: its tables are large
+
+        response.body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n'.encode()
+    return response

@@ -85,6 +85,8 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...], cache: AnswerCach
     is_plain = _TARGET_NAMES.isdisjoint(names) and "cache-control" not in request.headers
     if is_plain and not agent.config.discovery_max_stale_ns:  # the usual request
         modes = _MODE_NAMES.intersection(names)
+        if modes:
+            modes = frozenset(flag.name for flag in (STALE, CONSISTENT) if flag.of(request))
         if not modes or (len(modes) == 1 and CONSISTENT in _declared(forms, request.argument)):
             return replace(request, options=_plain_options(agent.datacenter, *modes))
     declared = _declared(forms, request.argument)

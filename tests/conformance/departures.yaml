@@ -15,3 +15,24 @@
             Results:
             - KV: {LockIndex: 0, Key: '${p}/none', Flags: 0, Value: null, CreateIndex: 0, ModifyIndex: 0}
             <more>: true
+
+- what: '`false` and `0` switch a flag off: `?recurse=false`, `?pretty=0`'
+  why: Consul ignores the value, so `DELETE …?recurse=false` deletes a whole tree
+  cases:
+    kv-recurse-value:
+      2:
+        expect: {status: 404, empty: true}
+    head-pretty:
+      3:
+        expect:
+          status: 200
+          text: '<re:\[\{"LockIndex":0,.*\}\]>'
+
+- what: A name with unprintable characters can be read and removed by its escaped path
+  why: A body can create such a name, and Consul then refuses every path to it
+  cases:
+    err-unprintable:
+      1: &missing
+        expect: {status: 404, empty: true}
+      2: *missing
+      3: *missing

@@ -12,11 +12,11 @@ from registry.http.api import ApiRequest, ApiResponse, HttpError, index_headers
 from registry.http.operations import (
     JSON_MEDIA,
     NOTHING,
-    PRESENT,
     TEXT_MEDIA,
     Answer,
     Operation,
     Parameter,
+    QueryFlag,
     Refusal,
 )
 from registry.http.queries import INDEX_HEADERS, READ, read_options
@@ -34,6 +34,12 @@ LIMIT_S: Final = 660.0
 
 _HEADERS: Final = (*INDEX_HEADERS, "ETag")
 _MEDIA: Final = (JSON_MEDIA, "application/yaml", TEXT_MEDIA)
+_FLAT: Final = QueryFlag(
+    "flat", "Write JSON and YAML as one flat object with full names, not as a tree."
+)
+_TYPED: Final = QueryFlag(
+    "typed", "In JSON and YAML, write values that are valid JSON as such, not as text."
+)
 
 OPERATION: Final = Operation(
     summary="The configuration of an application",
@@ -65,16 +71,8 @@ OPERATION: Final = Operation(
             {"type": "string", "enum": sorted(FORMATS)},
             refusals=(Refusal(400, "unknown format: …"),),
         ),
-        Parameter(
-            "flat",
-            "Write JSON and YAML as one flat object with full names, not as a tree.",
-            PRESENT,
-        ),
-        Parameter(
-            "typed",
-            "In JSON and YAML, write values that are valid JSON as such, not as text.",
-            PRESENT,
-        ),
+        _FLAT,
+        _TYPED,
         Parameter(
             "If-None-Match",
             "Answer 304 if the configuration still has this ETag. With `index`, only "
@@ -162,7 +160,7 @@ class _Renderer:
         except ValueError as problem:
             raise HttpError(400, str(problem)) from problem
         self._app, self._settings, self._format = wanted.app, settings, FORMATS[name]
-        self._style = Style(flat="flat" in query, typed="typed" in query)
+        self._style = Style(flat=_FLAT.of(request), typed=_TYPED.of(request))
         self.prefixes = layer_prefixes(wanted, settings)
 
     def __call__(self, snapshot: Snapshot) -> _Rendered:

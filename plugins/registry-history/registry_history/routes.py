@@ -5,20 +5,20 @@ from __future__ import annotations
 import base64
 from datetime import UTC, datetime
 from typing import Any, NotRequired, TypedDict
-from urllib.parse import quote
 
 from httpx import AsyncClient, HTTPError, Response
 
+from registry.client import key_path
 from registry.hooks import HttpRoute, PluginContext
 from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
 from registry.http.operations import (
     BYTES,
     BYTES_MEDIA,
-    PRESENT,
     UINT64,
     Answer,
     Operation,
     Parameter,
+    QueryFlag,
     Refusal,
 )
 
@@ -107,7 +107,7 @@ def _store() -> tuple[PluginContext, HistoryStore]:
 
 
 def _key(request: ApiRequest) -> bytes:
-    if not request.argument and "recurse" not in request.query:
+    if not request.argument and not _RECURSE.of(request):
         raise HttpError(400, "Missing key name")
     dc = request.query.get("dc")
     if dc and dc.lower() != request.agent.datacenter.lower():
@@ -137,7 +137,7 @@ async def show(request: ApiRequest) -> ApiResponse:
     """Return the versions of a key, newest first, or with `raw` the value of one version."""
     _, store = _store()
     key = _key(request)
-    if "at" in request.query or "raw" in request.query:
+    if "at" in request.query or _RAW.of(request):
         return _show_one(request, store, key)
     try:
         page = store.versions(
@@ -159,7 +159,7 @@ def _show_one(request: ApiRequest, store: HistoryStore, key: bytes) -> ApiRespon
         raise HttpError(400, str(problem)) from None
     if version is None:
         raise HttpError(404, f"there was no such key at index {index}")
-    if "raw" not in request.query:
+    if not _RAW.of(request):
         return json_response(_version_view(version))
     if version.secret:
         raise HttpError(400, "the history keeps no secret values")
@@ -210,14 +210,14 @@ async def compare(request: ApiRequest) -> ApiResponse:
     _, store = _store()
     key = _key(request)
     rights = await request.agent.rights()
-    if "recurse" not in request.query:
+    if not _RECURSE.of(request):
         rights.validate("key", key, "read")
     elif request.agent.config.acl.enable_key_list_policy:
         rights.validate("key", key, "list")
     from_index = _number(request, "from")
     to_index = _number(request, "to", store.place.index)
     try:
-        if "recurse" in request.query:
+        if _RECURSE.of(request):
             page = store.tree_difference(
                 key,
                 from_index,
@@ -254,7 +254,7 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
     context, store = _store()
     key = _key(request)
     to_index = _number(request, "to")
-    recurse = "recurse" in request.query
+    recurse = _RECURSE.of(request)
     # Also for a dry run. So the plan names no key that the token cannot read.
     (await request.agent.rights()).validate("key", key, "write-tree" if recurse else "write")
     reason = _reason(request, to_index)
@@ -281,14 +281,14 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, str(problem)) from None
     bytes_max = int(context.config["limits"]["txn_max_req_len"])
     parts = transactions(steps, bytes_max)
-    if len(parts) > 1 and "chunked" not in request.query:
+    if not _CHUNKED.of(request) and len(parts) > 1:
         raise HttpError(
             400,
             f"{len(steps)} keys differ, too many for one transaction ({OPERATIONS_MAX} keys,"
             f" {bytes_max} bytes); narrow the prefix, or allow several transactions with chunked,"
             " which are not atomic as a whole",
         )
-    is_done = "dry-run" not in request.query
+    is_done = not _DRY_RUN.of(request)
     if is_done:
         done = 0
         for part in parts:
@@ -347,7 +347,7 @@ class _Agent:
     async def read(self, key: bytes, *, recurse: bool) -> list[dict[str, Any]]:
         """Return the current entries, at least as new as this request."""
         parameters = {"consistent": "", **({"recurse": ""} if recurse else {})}
-        answer = await self._ask("GET", _kv_path(key), parameters)
+        answer = await self._ask("GET", key_path("/v1/kv", key), parameters)
         if answer.status_code == 404:
             return []
         entries: list[dict[str, Any]] = _accepted(answer).json()
@@ -362,7 +362,7 @@ class _Agent:
             # A single value is too large for a transaction. A plain write of one key is atomic
             # anyway.
             parameters = {"cas": first.cas, "flags": version.flags, "reason": reason}
-            path = _kv_path(first.key.encode())
+            path = key_path("/v1/kv", first.key)
             answer = await self._ask("PUT", path, parameters, content=version.value)
             is_done = _accepted(answer, done, count).json() is True
         else:
@@ -397,16 +397,17 @@ def _state(done: int, count: int) -> str:
     return f"{done} of {count} keys were rolled back" if done else "nothing was rolled back"
 
 
-def _kv_path(key: bytes) -> str:
-    return "/v1/kv/" + quote(key, safe="/")
-
-
 # API documentation
 
 _KEY = Parameter("key", "The key.", place="path", required=True)
 _PREFIX = Parameter("key", "The key, or the prefix of `recurse`.", place="path", required=True)
 _LIMIT = Parameter("limit", f"Items of a page, {LIMIT} if left out, {LIMIT_MAX} at most.", UINT64)
-_RECURSE = Parameter("recurse", "All keys with this prefix.", PRESENT)
+_RECURSE = QueryFlag("recurse", "All keys with this prefix.", is_strict=True)
+_RAW = QueryFlag("raw", "The bytes of that version's value, and nothing else.")
+_DRY_RUN = QueryFlag("dry-run", "Only show what would change.", is_strict=True)
+_CHUNKED = QueryFlag(
+    "chunked", "Allow several transactions, which are not atomic as a whole.", is_strict=True
+)
 _FROM = Parameter("from", "The index to compare.", UINT64, required=True)
 _NO_HISTORY = (
     Refusal(400, "…"),
@@ -422,7 +423,7 @@ _SHOW = Operation(
         Parameter("to", "The highest index of a version to show.", UINT64),
         _LIMIT,
         Parameter("at", "Only the version in force at this index.", UINT64),
-        Parameter("raw", "The bytes of that version's value, and nothing else.", PRESENT),
+        _RAW,
     ),
     answers=(
         Answer(HistoryView, "Versions, newest first"),
@@ -452,10 +453,8 @@ _ROLL_BACK = Operation(
         Parameter("to", "The index to restore.", UINT64, required=True),
         _RECURSE,
         Parameter("reason", "The reason, stored with the new versions.", {"type": "string"}),
-        Parameter("dry-run", "Only show what would change.", PRESENT),
-        Parameter(
-            "chunked", "Allow several transactions, which are not atomic as a whole.", PRESENT
-        ),
+        _DRY_RUN,
+        _CHUNKED,
     ),
     answers=(Answer(RollbackView),),
     refusals=(

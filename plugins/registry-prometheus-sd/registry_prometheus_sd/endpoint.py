@@ -10,11 +10,11 @@ import asyncio
 import hashlib
 import time
 from collections import OrderedDict
-from urllib.parse import quote
 
 import httpx
 import msgspec
 
+from registry.client import key_path
 from registry.hooks import PluginContext
 from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
 from registry.http.operations import Answer, Operation, Parameter, Refusal
@@ -91,7 +91,7 @@ class Endpoint:
 
     async def _groups(self, search: _Search, service: str) -> tuple[msgspec.Raw, ...]:
         async with self._request_slots:
-            index, body = await search.get(f"/v1/health/service/{quote(service, safe='')}")
+            index, body = await search.get(key_path("/v1/health/service", service))
         key, now = (service, search.key), time.monotonic()
         # The same index has other instances after the rights of the token have changed.
         index += hashlib.blake2b(body, digest_size=16).hexdigest()

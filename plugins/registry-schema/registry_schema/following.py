@@ -6,10 +6,10 @@ import asyncio
 import base64
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import quote
 
 import httpx
 
+from registry.client import key_path
 from registry.errors import PermissionDenied, RegistryError
 from registry.hooks import KvWrite, PluginContext, WriteRefused
 
@@ -78,7 +78,7 @@ class WriteValidator:
         self, context: PluginContext, configured: Mapping[str, Schema], keys: str
     ) -> None:
         index, pause = 0, RETRY_S
-        path = f"/v1/kv/{quote(keys)}"
+        path = key_path("/v1/kv", keys)
         token = context.settings.token
         headers = {"x-consul-token": token or "anonymous"}
         while True:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import quote
 
 from registry.cli.command import CommandError, Invocation, fails_as, read_data
+from registry.client import key_path
 from registry.errors import NotFound, Rejected
 from registry.goflags import Flag, switch
 
@@ -33,8 +33,7 @@ class AclObjectKind:
     aliases: Mapping[str, str] = field(default_factory=dict)
 
     def path(self, *parts: str) -> str:
-        quoted = [quote(part, safe="", errors="surrogateescape") for part in parts]
-        return "/".join(["/v1/acl", self.noun.replace(" ", "-"), *quoted])
+        return key_path("/v1/acl", self.noun.replace(" ", "-"), *parts)
 
     def full_id(self, call: Invocation, prefix: str) -> str:
         """The only id that starts with `prefix`. Raises `RegistryError` for none or several."""

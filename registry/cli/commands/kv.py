@@ -44,11 +44,20 @@ def _query(call: Invocation, key: str, parameters: dict[str, Any]) -> list[Any]:
 
 
 def _only_key(call: Invocation, *, needed: bool) -> str:
+    """Return the argument without one leading slash, unless a `needed` key has that very name."""
     call.validate_argument_count(1)
-    key = call.arguments[0].removeprefix("/") if call.arguments else ""
+    given = call.arguments[0] if call.arguments else ""
+    if needed and given.startswith("/") and _exists(call, given):
+        return given
+    key = given.removeprefix("/")
     if not key and needed:
         raise CommandError(MISSING_KEY)
     return key
+
+
+def _exists(call: Invocation, key: str) -> bool:
+    with fails_as(QUERY_FAILED):
+        return call.client.get(key_path("/v1/kv", key), accept=(200, 403, 404)).status == 200
 
 
 @command(
@@ -182,11 +191,14 @@ def decode_base64(data: bytes) -> tuple[bytes, str]:
 @command(
     "kv delete [options] KEY_OR_PREFIX",
     switch("recurse", "Delete every key with the prefix."),
+    switch("all", "With -recurse: allow an empty prefix, which deletes every key."),
     *_CAS_FLAGS,
 )
 def delete(call: Invocation) -> None:
     """Deletes a key, or with -recurse everything that starts with a prefix."""
     key = _only_key(call, needed=not call["recurse"])
+    if not key and not call["all"]:  # what a script sends if "$PREFIX" or "$PREFIX/" is unset
+        raise CommandError("Error! An empty prefix deletes every key. Add -all if you mean that")
     if call["cas"] and not call["modify-index"]:
         raise CommandError("Must specify -modify-index with -cas!")
     if call["modify-index"] and not call["cas"]:

@@ -24,7 +24,7 @@ from registry.http.audit.files import AuditFile
 from registry.http.audit.writer import AuditWriter
 from registry.http.errors import DENIED_HEADER
 from registry.http.pipeline import IncomingRequest, RequestPipeline, sent_token
-from registry.http.routing import clean_path
+from registry.http.routing import Match, clean_path
 from registry.membership.addresses import format_address
 
 START, COMPLETE = AUDIT_STAGES
@@ -59,7 +59,10 @@ class AuditedPipeline(RequestPipeline):
             await sink.close()
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
-        path = clean_path(decode_path(incoming.raw_path))
+        path = decode_path(incoming.raw_path)
+        if (match := self.router.route(incoming.method, path, incoming.raw_path)) is None:
+            path = clean_path(path)  # of the redirect
+            match = self.router.find(path)
         if not (stages := self._stages(incoming.method, path)):
             return await super().answer(incoming)
         try:
@@ -69,7 +72,7 @@ class AuditedPipeline(RequestPipeline):
         token = sent_token(query, incoming.headers)
         # Resolved first, because the request may delete its own token.
         auth = await self._auth(token)
-        request = self._request(incoming, path, query)
+        request = self._request(incoming, path, match, query)
         event = {"id": str(uuid.uuid4()), "auth": auth, "request": request}
 
         def line(stage: str, **more: Any) -> bytes:
@@ -120,8 +123,9 @@ class AuditedPipeline(RequestPipeline):
         # Only the agent master token has rules but no accessor. A down policy has neither.
         return {"accessor_id": "agent-master"} if rights.rules else _UNRESOLVED
 
-    def _request(self, incoming: IncomingRequest, path: str, query: Parameters) -> dict[str, Any]:
-        match = self.router.find(path)
+    def _request(
+        self, incoming: IncomingRequest, path: str, match: Match | None, query: Parameters
+    ) -> dict[str, Any]:
         request: dict[str, Any] = {
             "operation": incoming.method,
             "endpoint": shown_endpoint(path, match),

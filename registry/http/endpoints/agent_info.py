@@ -63,10 +63,10 @@ _NO_SERVER = Refusal(500, "Must be a server to join WAN cluster")
 _NO_NODE = Refusal(500, "agent: No node found with name '…'")
 _NO_PROMETHEUS = Refusal(415, "Prometheus is not enabled since its retention time is not positive")
 
-_LIST_WAN = Parameter("wan", "List the WAN pool, which spans all datacenters.", one_of("1"))
-_JOIN_WAN = Parameter("wan", "Join the WAN pool, which spans all datacenters.", one_of("1"))
+_LIST_WAN = QueryFlag("wan", "List the WAN pool, which spans all datacenters.")
+_JOIN_WAN = QueryFlag("wan", "Join the WAN pool, which spans all datacenters.", is_strict=True)
 _SEGMENT = Parameter("segment", "Segments are not supported: `_all` or empty.", one_of("", "_all"))
-_PRUNE = QueryFlag("prune", "Also remove it from the list of members.")
+_PRUNE = QueryFlag("prune", "Also remove it from the list of members.", is_strict=True)
 _FORMAT = Parameter("format", "`prometheus` for Prometheus's text format.", one_of("prometheus"))
 _LOG_JSON = QueryFlag("logjson", "Send each line as JSON.")
 _LOG_LEVEL = Parameter(
@@ -247,7 +247,7 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
 )
 async def members(request: ApiRequest) -> list[Member] | None:
     """List the members of the gossip pool."""
-    wan = bool(_LIST_WAN.of(request))
+    wan = _LIST_WAN.of(request)
     if _SEGMENT.of(request) not in ("", "_all"):
         raise (_WAN_SEGMENT if wan else _NO_SEGMENTS).error()
     fits = await filter_of(request, MemberObject)
@@ -272,7 +272,7 @@ def _node_of(member: Member, wan: bool) -> str:
 )
 async def join(request: ApiRequest) -> None:
     """Join the gossip pool of another agent."""
-    wan = bool(_JOIN_WAN.of(request))
+    wan = _JOIN_WAN.of(request)
     if wan and not request.agent.config.server:
         raise _NO_SERVER.error()
     try:

@@ -39,6 +39,7 @@ from registry.http.operations import (
     Answer,
     Guard,
     Parameter,
+    QueryFlag,
     Refusal,
     argument,
     one_of,
@@ -70,10 +71,10 @@ Definition = TypeVar("Definition")
 _SERVICE = argument("service", "The id of the service.")
 _HASH = Parameter("hash", "Wait while the service's content has this hash.")
 _FORMAT = Parameter("format", "`text` for only the status.", one_of("text"))
-_REPLACE = Parameter(
+_REPLACE = QueryFlag(
     "replace-existing-checks",
     "Remove the service's checks that are not in the body.",
-    one_of("", "true", "false"),
+    is_strict=True,
 )
 
 READ_EACH, WRITE_EACH = Guard("service", EACH, "read"), Guard("service", EACH, "write")
@@ -354,7 +355,7 @@ def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
 async def register(request: ApiRequest) -> None:
     """Register a service with this agent."""
     definition = await _read_definition(request)
-    replace = _REPLACE.is_in(request) and _REPLACE.of(request) in ("", "true")
+    replace = _REPLACE.of(request)
     local, client = request.agent.local, _remote_client(request.client[0])
     authorize = partial((await local_rights(request)).validate_new_service, definition)
     await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)

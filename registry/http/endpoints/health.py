@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
-from registry.http.operations import Parsed, Refusal, argument, one_of
-from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG, parse_bool
+from registry.http.operations import FLAG, Parsed, Refusal, argument, parse_bool
+from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG
 from registry.http.reads import answer, node_choice, node_meta
 from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
@@ -16,7 +16,7 @@ routes = Routes()
 PASSING = Parsed(
     "passing",
     "Return only instances whose checks all pass.",
-    one_of("", "true", "false"),
+    FLAG,
     parse=lambda text: parse_bool(text or "true"),
     parses_empty=True,
     invalid=Refusal(400, "Invalid value for ?passing"),

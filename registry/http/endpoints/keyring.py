@@ -14,9 +14,10 @@ from registry.http.operations import (
     Guard,
     Parsed,
     Refusal,
+    parse_bool,
     rejections,
 )
-from registry.http.params import NO_BOOL, NO_INT, parse_bool
+from registry.http.params import NO_BOOL, NO_INT
 from registry.http.shapes.body_readers import fields, read_body, text
 from registry.http.shapes.views import View
 from registry.values.gossip_keys import KeyOperation, PoolKeys

@@ -6,6 +6,7 @@ without a dictionary.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from operator import itemgetter
@@ -43,6 +44,7 @@ from registry.http.operations import (
     rejections,
 )
 from registry.http.params import CAS, READ, REASON, WRITTEN, uint_parameter
+from registry.http.routing import location, redirection
 from registry.http.shapes.views import View
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, Query, ReadResult
@@ -79,6 +81,7 @@ class KvEntryObject(TypedDict):
 _NO_KEY = Refusal(400, "Missing key name")
 _KEY = argument("key", "The key; it may hold slashes.", _NO_KEY.text)
 _RECURSE = QueryFlag("recurse", "All keys with this prefix.")
+_TREE = msgspec.structs.replace(_RECURSE, is_strict=True)
 _KEYS = QueryFlag("keys", "Only the names of the keys with this prefix.")
 _SEPARATOR = Parameter(
     "separator", "With `keys`: cut names after this text, if it follows the prefix."
@@ -99,6 +102,7 @@ _SECRET = QueryFlag(
     "secret",
     "Store the value encrypted, and show it only with the right `read-secret`.",
     refusals=SECRET_REFUSALS,
+    is_strict=True,
 )
 _CONFLICT = Refusal(400, "Conflicting flags: …")
 _BAD_SESSION = rejections(
@@ -190,6 +194,10 @@ def _key_text(key: bytes) -> str:
 async def get(request: ApiRequest) -> ApiResponse:
     """Read a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
+    raw_path, raw_query = request.raw_target
+    if b"//" in raw_path and not await _exists(request, key):
+        # Readers that join "app/" and "/port" rely on Consul's redirect.
+        return redirection("GET", location(re.sub(b"//+", b"/", raw_path), raw_query))
     if _KEYS.of(request):
         separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
         names = KvKeys(prefix=key, separator=separator)
@@ -201,6 +209,17 @@ async def get(request: ApiRequest) -> ApiResponse:
     if not key:
         raise _NO_KEY.error()
     return await request.answer(KvGet(key=key, reveals=reveals), partial(_entry, request, key))
+
+
+async def _exists(request: ApiRequest, key: bytes) -> bool:
+    """Whether this read would find something that the token may see. Does not block."""
+    is_listing = _KEYS.of(request) or _RECURSE.of(request)
+    query = KvKeys(prefix=key, separator=b"/") if is_listing else KvGet(key=key)
+    options = msgspec.structs.replace(request.options, min_index=0)
+    try:
+        return bool((await request.agent.read(query, options)).value)
+    except PermissionDenied:
+        return False
 
 
 async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiResponse:
@@ -260,12 +279,12 @@ async def put(request: ApiRequest) -> ApiResponse:
     return json_response(await write(request, with_origin(request, command)))
 
 
-@routes.delete("/v1/kv/", _KEY, *_WRITE, _RECURSE, Answer(bool, "Whether it was deleted"))
-@routes.delete("/v1/kv/", *_WRITE, _RECURSE, _NO_KEY, summary="Delete all keys, with `recurse`")
+@routes.delete("/v1/kv/", _KEY, *_WRITE, _TREE, Answer(bool, "Whether it was deleted"))
+@routes.delete("/v1/kv/", *_WRITE, _TREE, _NO_KEY, summary="Delete all keys, with `recurse`")
 async def delete(request: ApiRequest) -> bool:
     """Delete a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
-    if _choice(request, _RECURSE, CAS) is _RECURSE:
+    if _TREE.of(request) and _choice(request, _TREE, CAS):
         command: Command = KvDeleteTree(prefix=key)
     elif not key:
         raise _NO_KEY.error()

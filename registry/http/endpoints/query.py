@@ -24,7 +24,15 @@ from registry.http.api import (
 from registry.http.bodies import json_body
 from registry.http.endpoints.session import CreatedObject
 from registry.http.errors import accepted, to_error
-from registry.http.operations import BOOLEAN, Parsed, Refusal, argument, indexed, rejections
+from registry.http.operations import (
+    BOOLEAN,
+    Parsed,
+    Refusal,
+    argument,
+    indexed,
+    parse_bool,
+    rejections,
+)
 from registry.http.params import (
     CACHED,
     DATACENTER,
@@ -34,7 +42,6 @@ from registry.http.params import (
     NO_INT,
     NO_PATH,
     READ,
-    parse_bool,
 )
 from registry.http.reads import (
     CONSISTENCY_NAMES,

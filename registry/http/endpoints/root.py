@@ -5,7 +5,7 @@ from __future__ import annotations
 from registry.config.web_ui import serves_ui, ui_path
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.operations import PLAIN_TEXT, TEXT, Answer
-from registry.http.pipeline import redirection
+from registry.http.routing import redirection
 
 routes = Routes()
 

@@ -22,7 +22,7 @@ from registry.state.topics import kv_topic
 
 KEY_PATTERN: Final = "/v1/kv/"
 
-#: Such a key needs neither decoding nor a redirect.
+#: Such a key needs no decoding, and is never redirected.
 PLAIN_KEY: Final = rb"(?:[\w-][\w.-]*+/?)++"
 
 #: The key and the rest of a packet.

@@ -18,9 +18,8 @@ from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import RegistryError
 from registry.hooks import PanelRequest
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
+from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError, Routes
 from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
-from registry.http.pipeline import HTML_TYPE
 from registry.http.ui import panel_frame, panel_page
 from registry.http.ui.panel_page import PanelObject
 from registry.plugins.guards import GuardedPanel

@@ -217,13 +217,10 @@ def test_the_valid_part_of_base64_is_written(
 
 
 def test_keys_with_a_double_slash(registry: RunCommand, agent: AgentProcess) -> None:
-    """The agent redirects to the clean path, and the redirected request is a read."""
-    refused = "Error! Failed writing data: Unexpected response code: 404 ()\n"
-    assert registry("kv", "put", "k//s", "v") == (1, "", refused)
     agent.client.kv_put("k/s", b"there")
-    assert registry("kv", "get", "k//s").out == "there\n"
-    assert registry("kv", "put", "k//s", "v") == (1, "", "Error! Did not write to k//s\n")
-    assert registry("kv", "delete", "k//s") == (1, "", "Error deleting key k//s\n")
+    assert registry("kv", "put", "k//s", "v").status == 0
+    assert registry("kv", "get", "k//s").out == "v\n"
+    assert registry("kv", "delete", "k//s").status == 0
     assert agent.client.kv_get("k/s") == b"there"
 
 

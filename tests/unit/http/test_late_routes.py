@@ -7,8 +7,8 @@ from registry.http.routing import Router
 from registry.testing.serving import make_facade
 
 
-def _outcome(router: Router, path: str) -> tuple[str | None, object]:
-    return router.redirect(path), router.find(path)
+def _outcome(router: Router, path: str) -> tuple[bytes | None, object]:
+    return router.redirect(path.encode()), router.find(path)
 
 
 async def test_each_first_request_finds_its_route() -> None:

@@ -56,7 +56,9 @@ def test_the_longest_pattern_wins(path: str, pattern: str | None, argument: str)
     ],
 )
 def test_redirects(path: str, target: str | None) -> None:
-    assert router_of("/v1/kv/", "/v1/query", "/v1/query/").redirect(path) == target
+    assert router_of("/v1/kv/", "/v1/query", "/v1/query/").redirect(path.encode()) == (
+        target and target.encode()
+    )
 
 
 @given(st.text(alphabet="/.ab", max_size=30))
@@ -68,7 +70,7 @@ def test_normalizing_a_path_twice_changes_nothing(path: str) -> None:
 
 
 def test_locations_are_escaped() -> None:
-    assert location("/v1/kv/a b<é", b"raw&x=%20") == "/v1/kv/a%20b%3C%C3%A9?raw&x=%20"
+    assert location("/v1/kv/a%20b<é".encode(), b"raw&x=%20") == "/v1/kv/a%20b%3C%C3%A9?raw&x=%20"
 
 
 def test_invalid_utf8_is_printable_but_control_characters_are_not() -> None:

@@ -67,7 +67,8 @@ async def test_an_unknown_path_is_404_without_a_body(client: httpx.AsyncClient, 
         ("/v1//kv/x", "/v1/kv/x"),
         ("/v1/agent//self", "/v1/agent/self"),
         ("/v1/kv/a//b?raw", "/v1/kv/a/b?raw"),
-        ("/v1/kv/a%2F%2Fb", "/v1/kv/a/b"),
+        ("/v1/kv/a%2F%2Fb", None),
+        ("/v1//kv/a%2F%2Fb", "/v1/kv/a%2F%2Fb"),
         ("/v1/kv/a/", None),
         ("/v1/kv//a%20b", "/v1/kv/a%20b"),
     ],
@@ -82,15 +83,15 @@ async def test_paths_that_are_not_normalized_are_redirected(
         assert answer.text == f'<a href="{location}">Moved Permanently</a>.\n\n'
 
 
-async def test_dots_in_a_path_are_resolved(server: Any) -> None:
+async def test_dots_before_the_name_are_resolved(server: Any) -> None:
     async with connect(server.port) as wire:
-        answer = await wire.request(b"GET /v1/kv/a/../b/./c HTTP/1.1\r\nHost: x\r\n\r\n")
+        answer = await wire.request(b"GET /v1/a/../kv/b/./c HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (answer.status, answer.header("Location")) == (301, "/v1/kv/b/c")
 
 
 @pytest.mark.parametrize("code", ["%00", "%0A", "%7F", "%09", "%C2%85"])
 async def test_unprintable_characters_are_rejected(client: httpx.AsyncClient, code: str) -> None:
-    answer = await client.get(f"/v1/kv/x{code}y")
+    answer = await client.put(f"/v1/kv/x{code}y")
     assert (answer.status_code, answer.content) == (400, b"")
 
 
@@ -181,8 +182,8 @@ async def test_spelling_of_header_names(server: Any) -> None:
 
 async def test_pretty_indents_by_four_and_ends_the_line(client: httpx.AsyncClient) -> None:
     await client.put("/v1/kv/a", content=b"1")
-    plain = await client.get("/v1/kv/a")
-    pretty = await client.get("/v1/kv/a?pretty=false")
+    plain = await client.get("/v1/kv/a?pretty=false")
+    pretty = await client.get("/v1/kv/a?pretty")
     assert "\n" not in plain.text
     assert pretty.text == json.dumps(plain.json(), indent=4) + "\n"
 
