@@ -39,7 +39,7 @@ SLOW = [
     "examples",
 ]
 
-pytest_plugins = ["registry.testing.pytest_plugin"]
+pytest_plugins = ["registry.testing.pytest_plugin", "support.selection"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,13 +1,12 @@
 """Pages stay fast with 2,000 services, 10,000 instances and 100,000 keys.
 
 The browser itself measures the times, including painting. The last test monitors the memory of
-pages while the data changes: for seconds by default, for ten minutes with `make ui-campaign`.
+pages while the data changes: for seconds by default, for ten minutes with `make campaign NAME=ui`.
 """
 
 from __future__ import annotations
 
 import itertools
-import os
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -20,19 +19,17 @@ from registry.state.catalog.commands import Register
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.catalog import Check, Service
+from support.campaign import assert_in_time, size
 from support.turns import fill_store
 
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 SERVICES = 2_000
 INSTANCES = 10_000
 KEYS = 100_000
 
 #: How long the data changes while the memory is monitored.
-CHANGING_S = float(os.environ.get("REGISTRY_UI_SECONDS", "10"))
-
-#: Number of tries, since other work on the machine can delay a measurement.
-TRIES = 3
+CHANGING_S = size(10, 600)
 
 #: Returns the page's age in milliseconds when its first row appears.
 FIRST_ROW = """new Promise((done) => {
@@ -87,19 +84,15 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
 
 
 def restart(agent: AgentProcess) -> None:
-    """Empty the caches of the agent. Otherwise a second try would hide a slow first request."""
+    """Empty the caches of the agent, which would hide a slow first request."""
     agent.stop()
     agent.start()
 
 
 def assert_quick(what: str, limit_ms: float, measure: Callable[[], float]) -> None:
-    taken = []
-    for _ in range(TRIES):
-        taken.append(round(measure()))
-        if taken[-1] <= limit_ms:
-            break
-    print(f"{what}: {taken} ms")
-    assert taken[-1] <= limit_ms, f"{what}: {taken} ms"
+    took_ms = measure()
+    print(f"{what}: {took_ms:.0f} ms")
+    assert_in_time(took_ms / 1000, limit_ms / 1000, what)
 
 
 @pytest.mark.parametrize("name", ["services", "nodes", "kv/big/0/0/"])

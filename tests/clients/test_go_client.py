@@ -12,6 +12,8 @@ import pytest
 from registry.testing.process import AgentProcess, wait_until
 from support.issuer import Issuer
 
+pytestmark = pytest.mark.slow
+
 #: Tests that need an agent that is the only server.
 OF_A_LONE_SERVER = {"TestAgentItself", "TestCatalogAndHealth", "TestOperator"}
 

@@ -11,6 +11,8 @@ import pytest
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 CALLS = Path(__file__).parent / "java" / "Calls.java"
 
 

@@ -7,7 +7,11 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from registry.testing.process import AgentProcess
+
+pytestmark = pytest.mark.slow
 
 CALLS = Path(__file__).parent / "node" / "calls.cjs"
 

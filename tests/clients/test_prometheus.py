@@ -22,6 +22,8 @@ from registry.testing.command_line import Stub
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 # `metrics` selects services with this tag on nodes of rack r1; `chosen` selects a service by name.
 CONSUL_SD_CONFIGS = {
     "metrics": """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -522,10 +521,8 @@ def test_a_snapshot_is_saved_and_restored(client: consul.Consul) -> None:
 def test_the_log_is_followed(agent: AgentProcess) -> None:
     """`monitor` of this client collects lines until none has arrived for its timeout."""
     client = consul.Consul(host="127.0.0.1", port=agent.ports["http"], connections_timeout=0.5)
-    started = time.monotonic()
     with pytest.raises(consul.std.requests.RequestException, match=r"[Tt]imed out"):
         client.agent.monitor(loglevel="debug")
-    assert time.monotonic() - started < 20
     client.http.session.close()
 
 

@@ -1,14 +1,12 @@
 """A cluster in which all agents restart with other addresses, as containers do.
 
 Three servers and a client agent are stopped and restarted, with new addresses and with each
-other's. `REGISTRY_ADDRESS_ROUNDS` is the number of rounds for each case (1 here), and
-`REGISTRY_ADDRESS_SEED` replays the random choices.
+other's. `REGISTRY_ADDRESS_SEED` replays the random choices.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import shutil
 import signal
@@ -41,10 +39,13 @@ from registry.server.rpc import calls
 from registry.server.rpc.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import assert_in_time, size
 from support.chosen_engine import ClusterOnChosenEngine, chosen_arguments
 from support.seeds import seed_from
 
-ROUNDS = int(os.environ.get("REGISTRY_ADDRESS_ROUNDS", "1"))
+pytestmark = pytest.mark.slow
+
+ROUNDS = size(1, 20)
 SEED = seed_from("REGISTRY_ADDRESS_SEED")
 
 #: Time limits in seconds, after the start of the last agent.
@@ -282,8 +283,8 @@ async def test_connections_with_false_server_names_have_no_effect(cluster: Agent
         listening.cancel()
     assert heard == []
     assert await asyncio.to_thread(Leadership.of, cluster) == before
-    assert max(latencies) < 1
-    assert statistics.median(latencies) < 0.2
+    assert_in_time(max(latencies), 1, "the slowest write")
+    assert_in_time(statistics.median(latencies), 0.2, "the median write")
 
 
 @pytest.mark.parametrize("name", ["", "copy"], ids=["same-name", "other-name"])

@@ -16,6 +16,7 @@ import pytest
 
 from registry.client import ApiError
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import assert_in_time
 
 #: The agent loads an edited file within a second; the rest is a reserve for busy machines.
 PICKED_UP_S = 10.0
@@ -257,14 +258,10 @@ def test_children_of_a_script_are_killed_with_it(
 
 
 def test_an_edit_is_loaded_within_a_second(agent: AgentProcess) -> None:
-    """Use the best of three times, so that other work on the machine does not matter."""
-    took = []
-    for port in (80, 81, 82):
-        started = time.monotonic()
-        agent.write_config("web.json", {"service": {"name": "web", "port": port}})
-        wait_until(partial(has_port, agent, port), f"port {port}", seconds=20)
-        took.append(time.monotonic() - started)
-    assert min(took) < 1.0, took
+    started = time.monotonic()
+    agent.write_config("web.json", {"service": {"name": "web", "port": 81}})
+    wait_until(partial(has_port, agent, 81), "the new port")
+    assert_in_time(time.monotonic() - started, 1, "the reload")
 
 
 def has_port(agent: AgentProcess, port: int) -> bool:

@@ -1,13 +1,11 @@
 """Invalid input on a real agent's HTTP port: it is rejected or dropped, and the agent continues.
 
 The random requests depend on a seed: `REGISTRY_BAD_INPUT_SEED` replays a run, and
-`REGISTRY_BAD_INPUT_ROUNDS` sets the number of requests.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import random
 import re
 import socket
@@ -24,9 +22,10 @@ from registry.http.app import families
 from registry.http.operations import JSON_MEDIA, matches
 from registry.http.routing import Router
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import assert_in_time, size
 from support.seeds import seed_from
 
-ROUNDS = int(os.environ.get("REGISTRY_BAD_INPUT_ROUNDS", "600"))
+ROUNDS = size(600, 20_000)
 SEED = seed_from("REGISTRY_BAD_INPUT_SEED")
 
 PATIENCE_S = 20.0
@@ -439,7 +438,7 @@ def test_a_huge_filter_is_rejected_quickly(agent: AgentProcess, size: int) -> No
     answer = exchange(agent, request + b"\r\n")
     assert answer.status == 400
     assert answer.text.startswith("Bad request: the filter expression is too large: longer than")
-    assert time.monotonic() - started < 5
+    assert_in_time(time.monotonic() - started, 5, "the responses")
 
 
 def test_pipelined_requests_are_answered_in_order(agent: AgentProcess) -> None:
@@ -466,4 +465,4 @@ def test_slow_clients_do_not_delay_others(agent: AgentProcess) -> None:
         started = time.monotonic()
         for _ in range(50):
             assert agent.client.kv_get("kept") == b"here"
-        assert time.monotonic() - started < 5
+        assert_in_time(time.monotonic() - started, 5, "the responses")

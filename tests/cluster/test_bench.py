@@ -16,7 +16,10 @@ from support.bench.__main__ import main
 from support.bench.agents import OURS, cluster, lag_measured
 from support.bench.lag import LagTrace, summarize
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc"),
+]
 
 
 @pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed")

@@ -1,16 +1,15 @@
 """A follower that was down for longer than the log covers catches up from a snapshot, under load.
 
 The agents use RocksDB. By default the test makes a few thousand writes, with a log that is
-compacted early. `REGISTRY_CATCH_UP_WRITES` sets the number of writes (`make catch-up-campaign`:
-100,000) and selects the default settings of an agent. Then the state has half a million keys, and
-writers as well as readers of the follower must not be slowed down much.
+compacted early. Its campaign makes 100,000 writes, with the default settings of an agent.
+Then the state has half a million keys, and writers as well as readers of the follower
+must not be slowed down much.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 from base64 import b64encode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -25,18 +24,18 @@ from registry.errors import StorageError
 from registry.state.kv import list_entries
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import IS_LONG, assert_in_time, size
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.slow
 
-WRITES = int(os.environ.get("REGISTRY_CATCH_UP_WRITES", "0"))
-LONG = WRITES > 0
+WRITES = size(4000, 100_000)
 WRITERS = 64
 #: Each writer cycles through its keys. All together they have more keys than the long form writes.
 KEYS_PER_WRITER = 2000
 #: Keys written before the test, to make the snapshot as large as expected in practice.
-KEYS_BEFORE = 400_000 if LONG else 0
+KEYS_BEFORE = 400_000 if IS_LONG else 0
 #: How long to measure the normal latency.
-NORMAL_S = 10.0 if LONG else 1.0
+NORMAL_S = 10.0 if IS_LONG else 1.0
 #: Maximum ratio of the 99th percentile of write latency, during the catch-up, to the normal one.
 RATIO_MAX = 4.0
 #: Longest acceptable response time of the follower: a gossip probe waits half a second, and a
@@ -169,7 +168,7 @@ def agents(tmp_path: Path) -> Iterator[list[AgentProcess]]:
             tmp_path / f"server{number}",
             name=f"server{number}",
             arguments=("-server", "-bootstrap-expect=3"),
-            config=LONG_CONFIG if LONG else SHORT_CONFIG,
+            config=LONG_CONFIG if IS_LONG else SHORT_CONFIG,
         )
         for number in (1, 2, 3)
     ]
@@ -207,7 +206,7 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
         behind.kill()
         last_index = await statistic(leader, "last_log_index")
         so_far, killed_at = len(load.times), loop.time()
-        await until(lambda: load.has(so_far + (WRITES or 4000)), "the writes are done", 600)
+        await until(lambda: load.has(so_far + WRITES), "the writes are done", 600)
         await until(
             lambda: newer(leader, last_index), "the leader has cut its log behind the follower"
         )
@@ -250,9 +249,9 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
     for agent in agents:
         agent.kill()
     assert_same_keys(agents)
-    if LONG:
+    if IS_LONG:
         assert during / normal < RATIO_MAX
-        assert reader.silence_s < SILENCE_MAX_S
+        assert_in_time(reader.silence_s, SILENCE_MAX_S, "the slowest read")
 
 
 async def leader_of(agents: list[AgentProcess]) -> AgentProcess:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -19,7 +18,9 @@ from registry.testing.process import wait_until
 from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import RetryingClient
 
-WRITES = int(os.environ.get("REGISTRY_SINK_WRITES", "10000"))
+pytestmark = pytest.mark.slow
+
+WRITES = 10_000
 WRITERS = 32
 
 PLUGIN = '''

@@ -1,13 +1,11 @@
 """Kill an agent at random moments under write load: no acknowledged write may be lost.
 
-`REGISTRY_CRASH_ROUNDS` sets the number of kills (9 here, 200 in `make crash-campaign`), and
 `REGISTRY_CRASH_SEED` replays the delays.
 """
 
 from __future__ import annotations
 
 import base64
-import os
 import random
 import threading
 import time
@@ -17,9 +15,10 @@ import pytest
 
 from registry.client import AgentUnreachable, ApiError, Client
 from registry.testing.process import AgentProcess
+from support.campaign import size
 from support.seeds import seed_from
 
-ROUNDS = int(os.environ.get("REGISTRY_CRASH_ROUNDS", "9"))
+ROUNDS = size(9, 200)
 SEED = seed_from("REGISTRY_CRASH_SEED")
 WRITERS = 8
 PLUGIN = Path(__file__).resolve().parents[2] / "plugins" / "registry-sqlite"

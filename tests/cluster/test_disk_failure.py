@@ -4,14 +4,12 @@ A server whose disk fails ends within five seconds, with the cause in the last l
 After the disk is repaired, the server starts with all acknowledged writes. If a disk only hangs,
 the server gives its leadership away, and still ends at SIGTERM.
 
-`REGISTRY_DISK_ROUNDS` sets the number of failures (5 here, 100 in `make disk-campaign`), and
-`REGISTRY_DISK_SEED` replays their kinds and moments.
+`REGISTRY_DISK_SEED` replays the kinds and moments of the failures.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import resource
 import signal
@@ -26,11 +24,14 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import KvLoad
 from support.seeds import seed_from
 
-ROUNDS = int(os.environ.get("REGISTRY_DISK_ROUNDS", "5"))
+pytestmark = pytest.mark.slow
+
+ROUNDS = size(5, 100)
 SEED = seed_from("REGISTRY_DISK_SEED")
 WRITERS = 16
 

@@ -119,6 +119,7 @@ def test_health_changes_and_reloads_apply_immediately(cluster: AgentCluster) -> 
 
 
 @pytest.mark.skipif(shutil.which("dig") is None, reason="dig is not installed")
+@pytest.mark.slow
 def test_dig_returns_a_service(cluster: AgentCluster) -> None:
     client = cluster.clients[0]
     command = ["dig", f"@{client.address}", "-p", str(client.ports["dns"]), "+short"]

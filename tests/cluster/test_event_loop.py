@@ -4,7 +4,7 @@ The cluster has a large tree of keys and many service instances, and the tests r
 operation on them. Meanwhile each server gets a trivial request every 2 ms; the slowest response
 takes about as long as the longest turn of its loop. The leader must not change.
 
-By default there are three servers with 60,000 keys. `make loop-campaign` uses 600,000 keys and
+By default there are three servers with 60,000 keys. `make campaign NAME=loop` uses 600,000 keys and
 50,000 instances, and also tests a single server.
 """
 
@@ -37,23 +37,23 @@ from registry.state.kv import KvSet
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.catalog import Check, Service
+from support.campaign import IS_LONG, assert_in_time, size
 from support.turns import LoopProbe, fill_store
 
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-LONG = "REGISTRY_LOOP_KEYS" in os.environ
-KEYS = int(os.environ.get("REGISTRY_LOOP_KEYS", "60000"))
+KEYS = size(60_000, 600_000)
 INSTANCES = KEYS // 12
 
 #: Longest allowed turn, in seconds.
 TURN_MAX_S = 0.05
 
-TRIES = 3
+TREES = 3
 
 
 def content() -> Iterator[Command]:
     for number in range(KEYS):
-        yield KvSet(key=b"big/%d/%08d" % (number % TRIES, number), value=bytes(32))
+        yield KvSet(key=b"big/%d/%08d" % (number % TREES, number), value=bytes(32))
     for number in range(INSTANCES):
         yield Register(
             node=f"n{number // 10}",
@@ -63,7 +63,7 @@ def content() -> Iterator[Command]:
         )
 
 
-@pytest.fixture(scope="module", params=[3, 1] if LONG else [3], ids="{} servers".format)
+@pytest.fixture(scope="module", params=[3, 1] if IS_LONG else [3], ids="{} servers".format)
 def cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[AgentCluster]:
@@ -81,22 +81,15 @@ def term_of(cluster: AgentCluster) -> str:
 
 
 def assert_in_budget(cluster: AgentCluster, what: str, work: Callable[[], object]) -> None:
-    """Check that no server has a long turn during `work`, and that the leader stays.
-
-    A turn that is too long occurs in every try. A delay by other work on the machine does not, so
-    there are three tries.
-    """
-    for _ in range(TRIES):
-        term = term_of(cluster)
-        with ExitStack() as stack:
-            probes = [stack.enter_context(LoopProbe(server)) for server in cluster.servers]
-            work()
-        turns_ms = [round(probe.seen.longest_s * 1000) for probe in probes]
-        print(f"{what}: longest turns {turns_ms} ms")
-        assert term_of(cluster) == term
-        if max(turns_ms) <= TURN_MAX_S * 1000:
-            return
-    raise AssertionError(f"{what}: turns of {turns_ms} ms")
+    """Check that the leader stays during `work`, and that no server has a long turn."""
+    term = term_of(cluster)
+    with ExitStack() as stack:
+        probes = [stack.enter_context(LoopProbe(server)) for server in cluster.servers]
+        work()
+    turns_s = [probe.seen.longest_s for probe in probes]
+    print(f"{what}: longest turns {[round(each * 1000) for each in turns_s]} ms")
+    assert term_of(cluster) == term
+    assert_in_time(max(turns_s), TURN_MAX_S, what)
 
 
 def fetch(agent: AgentProcess, path: str, method: str = "GET", **headers: str) -> int:
@@ -142,7 +135,7 @@ def together(*calls: Callable[[], object]) -> None:
     ],
 )
 def test_long_listings_keep_turns_short(cluster: AgentCluster, path: str) -> None:
-    servers = [cluster.leader(), *cluster.followers()[:1]] * (2 if LONG else 1)
+    servers = [cluster.leader(), *cluster.followers()[:1]] * (2 if IS_LONG else 1)
     calls = [partial(fetch, server, path) for server in servers]
     assert_in_budget(cluster, path, lambda: together(*calls))
 
@@ -194,7 +187,7 @@ def push_pull() -> bytes:
 
 def compressed() -> bytes:
     """Return a message that is slow to decompress; the long form uses nearly the maximum size."""
-    code = lzw.encode(os.urandom(2_700_000 if LONG else 700_000))
+    code = lzw.encode(os.urandom(2_700_000 if IS_LONG else 700_000))
     return bytes([MessageType.COMPRESS]) + pack({"Algo": 0, "Buf": code})
 
 
@@ -216,11 +209,10 @@ def test_large_gossip_messages_keep_turns_short(
 
 
 def test_zz_deleting_a_tree_keeps_turns_short(cluster: AgentCluster) -> None:
-    """Must run last, since the other tests need the keys. Each try deletes another tree."""
-    leader, trees = cluster.leader(), iter(range(TRIES))
+    """Must run last, since the other tests need the keys."""
+    leader, tree = cluster.leader(), "big/0/"
 
     def delete() -> None:
-        tree = f"big/{next(trees)}/"
         fetch(leader, f"/v1/kv/{tree}?recurse", "DELETE")
         left = leader.client.get("/v1/kv/?keys").json()
         assert not any(key.startswith(tree) for key in left)

@@ -1,10 +1,9 @@
 """Measure how fast a cluster of real agents starts, and how a lost agent affects its clients.
 
 The load is on three servers and a client agent, from HTTP writers that switch to another agent
-after an error. `REGISTRY_FAILOVER_ROUNDS` sets the number of kills (2 here) and
-`REGISTRY_FAILOVER_SEED` replays their moments. `REGISTRY_ROLLING_ROUNDS` sets how often each agent
-is restarted (1 here). `REGISTRY_FAILOVER_MULTIPLIER` is the `raft_multiplier` of the load tests;
-the default is that of an agent.
+after an error. `REGISTRY_FAILOVER_SEED` replays the moments of the kills.
+`REGISTRY_FAILOVER_MULTIPLIER` is the `raft_multiplier` of the load tests; the default is that of an
+agent.
 """
 
 from __future__ import annotations
@@ -22,14 +21,15 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import assert_in_time, size
 from support.chosen_engine import CHOSEN, ClusterOnChosenEngine
 from support.kv_load import KvLoad
 from support.seeds import seed_from
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.slow
 
-KILLS = int(os.environ.get("REGISTRY_FAILOVER_ROUNDS", "2"))
-RESTARTS = int(os.environ.get("REGISTRY_ROLLING_ROUNDS", "1"))
+KILLS = size(2, 50)
+RESTARTS = size(1, 10)
 MULTIPLIER = int(os.environ.get("REGISTRY_FAILOVER_MULTIPLIER", "5"))
 SEED = seed_from("REGISTRY_FAILOVER_SEED")
 WRITERS = 64
@@ -43,9 +43,6 @@ NEXT_WRITE_MAX = 5.0
 NEXT_WRITE_MEDIAN_MAX = 1.5 if CHOSEN == "raft" else 2.5  # a claim in an engine lasts 2 s
 #: With fewer kills than this, the median depends more on the machine than on the cluster.
 KILLS_FOR_MEDIAN = 10
-#: Repeat the measurement of a start until it is fast enough, at most this often: other work on the
-#: machine can only make it slower.
-STARTS_MAX = 3
 #: Time limit of a client's request, including all retries.
 REQUEST_MAX = 10.0
 
@@ -71,22 +68,15 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentCluster]:
 
 
 def test_four_agents_quickly_agree_on_the_members(tmp_path: Path, say: Say) -> None:
-    took = _quickest(_members_agree_after, tmp_path, MEMBERS_AGREE_MAX)
+    took = _members_agree_after(tmp_path)
     say(f"start: four agents agree on the members after {took:.2f} s")
-    assert took < MEMBERS_AGREE_MAX
+    assert_in_time(took, MEMBERS_AGREE_MAX, "agreement")
 
 
 def test_three_servers_quickly_elect_a_leader(tmp_path: Path, say: Say) -> None:
-    took = _quickest(_leader_elected_after, tmp_path, ELECTION_MAX)
+    took = _leader_elected_after(tmp_path)
     say(f"start: a leader {took:.2f} s after the third server's join")
-    assert took < ELECTION_MAX
-
-
-def _quickest(start: Callable[[Path], float], root: Path, limit_s: float) -> float:
-    took: list[float] = []
-    while len(took) < STARTS_MAX and min(took, default=limit_s) >= limit_s:
-        took.append(start(root / str(len(took))))
-    return min(took)
+    assert_in_time(took, ELECTION_MAX, "the election")
 
 
 def _members_agree_after(root: Path) -> float:
@@ -149,7 +139,7 @@ async def test_writes_continue_after_a_leader_is_killed(cluster: AgentCluster, s
     assert not lost, f"acknowledged and lost: {lost}, seed {SEED}"
     assert min(len(writer.writes) for writer in load.writers) > KILLS
     assert sum(writer.reads for writer in load.writers) > KILLS * WRITERS
-    assert max(next_write) < NEXT_WRITE_MAX
+    assert_in_time(max(next_write), NEXT_WRITE_MAX, "the next write")
     assert KILLS < KILLS_FOR_MEDIAN or statistics.median(next_write) < NEXT_WRITE_MEDIAN_MAX
 
 

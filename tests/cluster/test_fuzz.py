@@ -3,13 +3,12 @@
 Every response must have a status, media type and schema that the document declares. Consul's
 servers answer 500 to many client errors, and the recorded API keeps that; the document lists these
 error texts. Any other response with a status of 500 or more is a failure. `REGISTRY_FUZZ_SEED`
-replays a run, and `REGISTRY_FUZZ_REQUESTS` sets the number of requests (`make fuzz-campaign`).
+replays a run.
 """
 
 from __future__ import annotations
 
 import math
-import os
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -31,12 +30,13 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from registry.testing.process import AgentProcess
+from support.campaign import size
 from support.seeds import seed_from
 
-REQUESTS = int(os.environ.get("REGISTRY_FUZZ_REQUESTS", "500"))
+REQUESTS = size(500, 20_000)
 SEED = seed_from("REGISTRY_FUZZ_SEED")
 
-pytestmark = pytest.mark.timeout(240 + REQUESTS / 5)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240 + REQUESTS / 5)]
 
 #: Operations that the test skips, with the reason.
 LEFT_OUT = {

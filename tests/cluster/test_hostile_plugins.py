@@ -40,6 +40,7 @@ from registry.hooks import (
 )
 from registry.plugins import collection, guards, lifecycle
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.campaign import assert_in_time
 
 #: How long a hostile plugin hangs, and how much memory it allocates.
 HANG_S = 60.0
@@ -233,7 +234,6 @@ print(late[int(0.99 * (len(late) - 1))])
 
 #: Maximum lag of the loop, as 99th percentile.
 LAG_MAX_S = 0.05
-TRIES_MAX = 3
 
 
 class Lag:
@@ -290,25 +290,18 @@ async def until(condition: Callable[[], Any], what: str, seconds: float = 45) ->
         raise AssertionError(f"not within {seconds:g} s: {what}") from None
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize("kind", KINDS)
 async def test_keys_and_checks_work_beside_hostile_plugins(
-    kind: str, caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
+    kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "registry")
-    # Other work can delay the loop but not the independent process, so try several times.
-    for _ in range(TRIES_MAX):
-        caplog.clear()
-        lag = await _lag_under(kind, caplog)
-        with capsys.disabled():
-            print(
-                f"\nhostile plugins, {kind}: the loop was late by {lag.share(0.99) * 1000:.1f} ms "
-                f"(99 of 100), {lag.share(1) * 1000:.1f} ms (most); a process beside it by "
-                f"{lag.bystander * 1000:.1f} ms"
-            )
-        if lag.share(0.99) < (limit_s := LAG_MAX_S + 2 * lag.bystander):
-            break
-    assert lag.share(0.99) < limit_s
+    lag = await _lag_under(kind, caplog)
+    print(
+        f"hostile plugins, {kind}: the loop was late by {lag.share(0.99) * 1000:.1f} ms "
+        f"(99 of 100), {lag.share(1) * 1000:.1f} ms (most); a process beside it by "
+        f"{lag.bystander * 1000:.1f} ms"
+    )
+    assert_in_time(lag.share(0.99), LAG_MAX_S + 2 * lag.bystander, "the lag of the loop")
 
 
 async def _lag_under(kind: str, caplog: pytest.LogCaptureFixture) -> Lag:

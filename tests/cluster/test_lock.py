@@ -2,16 +2,14 @@
 
 On three servers and two client agents, many processes take the lock in turn, some with py-consul,
 some with `registry lock`. Meanwhile servers are killed and restarted. Sometimes a holder's session
-is ended; the holder must notice that within the lock delay. `REGISTRY_LOCK_SECONDS`,
-`REGISTRY_LOCK_PROCESSES` and `REGISTRY_LOCK_KILLS` set the size (`make lock-campaign`: 60, 20 and
-10), and `REGISTRY_LOCK_SEED` replays the choice of servers.
+is ended; the holder must notice that within the lock delay.
+`REGISTRY_LOCK_SEED` replays the choice of servers.
 """
 
 from __future__ import annotations
 
 import itertools
 import json
-import os
 import random
 import statistics
 import subprocess
@@ -25,13 +23,14 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.seeds import seed_from
 
 CONTENDER = Path(__file__).with_name("lock_contender.py")
-SECONDS = float(os.environ.get("REGISTRY_LOCK_SECONDS", "8"))
-PROCESSES = int(os.environ.get("REGISTRY_LOCK_PROCESSES", "6"))
-KILLS = int(os.environ.get("REGISTRY_LOCK_KILLS", "1"))
+SECONDS = size(8, 60)
+PROCESSES = size(6, 20)
+KILLS = size(1, 10)
 SEED = seed_from("REGISTRY_LOCK_SEED")
 #: Every n-th process runs `registry lock`, uses a server that may be killed, or loses its session.
 COMMANDS_EVERY, AT_SERVER_EVERY, LOSES_EVERY = 5, 7, 8

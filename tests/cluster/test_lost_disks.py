@@ -10,14 +10,12 @@ server:
 
 In some rounds the leader is killed shortly after. Afterwards no acknowledged write may be missing,
 all three servers must vote again, and every watch must see a new change.
-`REGISTRY_LOST_DISK_ROUNDS` is the number of rounds for each case (1 here), and
 `REGISTRY_LOST_DISK_SEED` replays the random choices.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import shutil
 import time
@@ -30,12 +28,15 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import KvLoad, RetryingClient
 from support.seeds import seed_from
 from support.servers import until
 
-ROUNDS = int(os.environ.get("REGISTRY_LOST_DISK_ROUNDS", "1"))
+pytestmark = pytest.mark.slow
+
+ROUNDS = size(1, 50)
 SEED = seed_from("REGISTRY_LOST_DISK_SEED")
 WRITERS = 8
 WATCHES = 6

@@ -5,8 +5,7 @@ impairs the links. Meanwhile a client at every agent writes and reads the same k
 that key must be linearizable: no default or consistent read may be stale on any side of a
 partition, and no acknowledged write may be lost.
 
-`REGISTRY_NETWORK_LONG` enables longer and worse failures (`make network-campaign`), and
-`REGISTRY_NETWORK_SEED` replays the losses.
+Its campaign has longer and worse failures. `REGISTRY_NETWORK_SEED` replays the losses.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ import pytest
 from registry.client import ApiError, Response
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import IS_LONG, assert_in_time
 from support.frame_relay import Link
 from support.linearizability import NEVER, Operation, explain_violation
 from support.netns import NamespaceNetwork, unavailable_reason
 from support.seeds import seed_from
 
-LONG = bool(os.environ.get("REGISTRY_NETWORK_LONG"))
 SEED = seed_from("REGISTRY_NETWORK_SEED")
 
 #: Time after which a client considers an agent hung. An agent may need 4 s to detect that its
@@ -41,10 +40,10 @@ SEED = seed_from("REGISTRY_NETWORK_SEED")
 HANG_S = 20.0
 #: Minimum duration of a partition. After 30 s the members stop gossiping to dead members, so only
 #: Serf's reconnect attempts can end the partition.
-PARTITION_S = 45.0 if LONG else 0.0
+PARTITION_S = 45.0 if IS_LONG else 0.0
 #: Duration of the other failures.
-BAD_S = 60.0 if LONG else 8.0
-ONE_WAY_S = 10.0 if LONG else 3.0
+BAD_S = 60.0 if IS_LONG else 8.0
+ONE_WAY_S = 10.0 if IS_LONG else 3.0
 
 KEY = "network/value"
 #: Member statuses after a failure, and after the later removal.
@@ -61,9 +60,8 @@ except TimeoutError:
     sys.exit(1)
 """
 
-ONLY_LONG = pytest.mark.skipif(not LONG, reason="in the long form: make network-campaign")
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 class RegisterClient(threading.Thread):
@@ -201,7 +199,7 @@ def running(
 ) -> Iterator[AgentCluster]:
     # Autopilot would remove a server that is cut off, and restore its vote only long after its
     # return.
-    config = {"autopilot": {"cleanup_dead_servers": LONG}}
+    config = {"autopilot": {"cleanup_dead_servers": IS_LONG}}
     root = tmp_path_factory.mktemp("network")
     with network.cluster(root, clients=2, config=config) as cluster:
         yield cluster
@@ -270,13 +268,13 @@ def test_an_isolated_leader_steps_down_and_rejoins(
             lambda: (
                 serf_health(stays, goes) == "critical"
                 # After its removal by autopilot, a server is deregistered.
-                and serf_health(stays, leader) in ("critical", "" if LONG else "critical")
+                and serf_health(stays, leader) in ("critical", "" if IS_LONG else "critical")
             ),
             "the separated agents are marked as failed",
         )
         declared_s = time.monotonic() - cut_at
         assert statuses(stays, minority) <= {FAILED, LEFT}
-        if LONG:
+        if IS_LONG:
             wait_until(
                 lambda: statuses(leader, majority) == statuses(goes, majority) == {FAILED},
                 "the minority marks the others as failed",
@@ -301,7 +299,7 @@ def test_an_isolated_leader_steps_down_and_rejoins(
         f"{gap_s:.2f} s, declared failed after {declared_s:.1f} s, one cluster {whole_s:.1f} s "
         f"after the network, {traffic.writes} writes, {traffic.failures} requests refused"
     )
-    assert gap_s < 5
+    assert_in_time(gap_s, 5, "the gap between writes")
 
 
 def test_an_isolated_client_agent_returns_errors(
@@ -334,7 +332,7 @@ def test_an_isolated_client_agent_returns_errors(
 def test_a_slow_and_lossy_network_allows_writes(
     cluster: AgentCluster, network: NamespaceNetwork, tell: Callable[[str], None]
 ) -> None:
-    link = Link(delay_ms=50, jitter_ms=10, loss=0.2 if LONG else 0.1)
+    link = Link(delay_ms=50, jitter_ms=10, loss=0.2 if IS_LONG else 0.1)
     cluster.leader()
     before = term(cluster)
     with Traffic(cluster.agents).running() as traffic:
@@ -361,8 +359,8 @@ def test_a_slow_and_lossy_network_allows_writes(
     [
         pytest.param("follower", False, id="deaf-follower"),
         pytest.param("leader", True, id="mute-leader"),
-        pytest.param("follower", True, id="mute-follower", marks=ONLY_LONG),
-        pytest.param("leader", False, id="deaf-leader", marks=ONLY_LONG),
+        pytest.param("follower", True, id="mute-follower", marks=pytest.mark.campaign),
+        pytest.param("leader", False, id="deaf-leader", marks=pytest.mark.campaign),
     ],
 )
 def test_a_link_cut_in_one_direction_does_not_stop_writes(
@@ -408,7 +406,7 @@ def test_an_unstable_link_causes_no_elections(
     before = term(cluster)
     rng = random.Random(SEED)
     with Traffic(others).running() as traffic:
-        for _ in range(40 if LONG else 5):
+        for _ in range(40 if IS_LONG else 5):
             network.isolate(follower.address)
             time.sleep(rng.uniform(0.2, 1.5))  # the loose contact itself
             network.heal()

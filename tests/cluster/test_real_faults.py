@@ -1,9 +1,8 @@
 """Real faults hit three servers, one fault in each round, while clients use every agent.
 
 The history must be linearizable, no write may be lost, and the servers must end with equal state.
-The report is `build/faults.html`. `REGISTRY_FAULT_ROUNDS` sets the number of rounds (100 in
-`make fault-campaign`), `REGISTRY_FAULT_SEED` replays their order, and `REGISTRY_FAULTS` selects
-faults by their names, separated by commas.
+The report is `build/faults.html`. `REGISTRY_FAULT_SEED` replays the order of the faults, and
+`REGISTRY_FAULTS` selects faults by their names, separated by commas.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ import pytest
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import size
 from support.history_load import HistoryClient, HistoryLoad, wait_for_equal_state
 from support.netns import NamespaceNetwork, unavailable_reason
 from support.real_faults.faults import RealFaults
@@ -28,7 +28,9 @@ from support.real_faults.report import FaultTimeline
 from support.recording import Recorder
 from support.seeds import seed_from
 
-ROUNDS = int(os.environ.get("REGISTRY_FAULT_ROUNDS", "3"))
+pytestmark = pytest.mark.slow
+
+ROUNDS = size(3, 100)
 SEED = seed_from("REGISTRY_FAULT_SEED")
 CHOSEN = os.environ.get("REGISTRY_FAULTS", "")
 REPORT = Path(__file__).parents[2] / "build" / "faults.html"

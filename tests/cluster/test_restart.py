@@ -14,16 +14,14 @@ from typing import NamedTuple
 import pytest
 
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import assert_in_time
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.campaign
 
 #: On an idle machine, clients wait 0.4 s, and connections are refused for 0.2 s of that.
 OUTAGE_MAX_S = 1.2
 #: The port must open long before the first response, even if other work slows down both.
 REFUSED_SHARE_MAX = 0.7
-#: Repeat the measurement until it is fast enough, at most this often: other work can only make it
-#: slower.
-RESTARTS_MAX = 4
 
 
 class Outage(NamedTuple):
@@ -32,24 +30,18 @@ class Outage(NamedTuple):
     unanswered_s: float
     refused_s: float
 
-    @property
-    def is_short(self) -> bool:
-        share = self.refused_s / self.unanswered_s
-        return self.unanswered_s < OUTAGE_MAX_S and share < REFUSED_SHARE_MAX
-
 
 def test_a_restart_interrupts_clients_only_briefly(tmp_path: Path) -> None:
     """A client waits in a blocking query during the restart, as most clients do."""
     with AgentProcess(tmp_path) as agent:
         agent.client.kv_put("a", b"1")
         index = agent.client.get("/v1/kv/a").index
-        outages: list[Outage] = []
-        while not any(one.is_short for one in outages) and len(outages) < RESTARTS_MAX:
-            with socket.create_connection((agent.address, agent.ports["http"])) as waiting:
-                waiting.sendall(f"GET /v1/kv/a?index={index} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
-                outages.append(_outage(agent))
-        print("\nrestart:", *outages)
-        assert any(one.is_short for one in outages), outages
+        with socket.create_connection((agent.address, agent.ports["http"])) as waiting:
+            waiting.sendall(f"GET /v1/kv/a?index={index} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+            outage = _outage(agent)
+    print("\nrestart:", outage)
+    assert_in_time(outage.unanswered_s, OUTAGE_MAX_S, "no response")
+    assert_in_time(outage.refused_s, REFUSED_SHARE_MAX * outage.unanswered_s, "a closed port")
 
 
 def _outage(agent: AgentProcess) -> Outage:

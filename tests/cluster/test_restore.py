@@ -1,18 +1,17 @@
 """A server that is killed during a restore has either the complete old state or the complete new
 one.
-
-`REGISTRY_RESTORE_KILLS` sets the number of kills (`make restore-campaign`: 50).
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import threading
 import time
 from contextlib import suppress
 from pathlib import Path
+
+import pytest
 
 from registry.background import in_background
 from registry.client import AgentUnreachable
@@ -20,10 +19,13 @@ from registry.http.shapes.snapshot_file import write_archive
 from registry.state.backup.dump import StateDump, write_dump
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess
+from support.campaign import size
 from support.seeds import seed_from
 from support.state import Replica
 
-KILLS = int(os.environ.get("REGISTRY_RESTORE_KILLS", "4"))
+pytestmark = pytest.mark.slow
+
+KILLS = size(4, 50)
 KEYS = 20_000
 
 

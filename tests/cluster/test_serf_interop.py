@@ -40,7 +40,10 @@ from support.gossip_profiles import SERF_LOCAL
 
 SERF = shutil.which("serf")
 
-pytestmark = pytest.mark.skipif(SERF is None, reason="the program serf is not installed")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(SERF is None, reason="the program serf is not installed"),
+]
 
 KEY, NEW_KEY = b"0123456789abcdef", b"f" * 32
 

@@ -1,14 +1,12 @@
 """Kill leaders under write load: acknowledged writes are kept, and clients continue.
 
 The servers have only consensus, state and RPC on RocksDB, and get requests as from client agents.
-`REGISTRY_KILL_ROUNDS` sets the number of kills (2 here), and `REGISTRY_KILL_SEED` replays the
-delays.
+`REGISTRY_KILL_SEED` replays the delays.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import signal
 import statistics
@@ -30,11 +28,12 @@ from registry.state.base import ReadOptions
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
+from support.campaign import assert_in_time, size
 from support.seeds import seed_from
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.slow
 
-ROUNDS = int(os.environ.get("REGISTRY_KILL_ROUNDS", "2"))
+ROUNDS = size(2, 20)
 SEED = seed_from("REGISTRY_KILL_SEED")
 WRITERS = 32
 
@@ -181,7 +180,7 @@ async def test_acknowledged_writes_survive_killed_leaders(
     assert total > ROUNDS * WRITERS
     # With an election timeout of 1 s, a follower starts its campaign after up to 2 s. Clients must
     # not wait much longer than that.
-    assert max(gaps) < 5
+    assert_in_time(max(gaps), 5, "the next write")
 
 
 async def test_a_paused_leader_is_replaced_and_returns_no_stale_reads(
@@ -211,7 +210,7 @@ async def test_a_paused_leader_is_replaced_and_returns_no_stale_reads(
             lambda: all(each.times[-1] > frozen_at + 0.5 for each in writers),
             "every writer continues with the other servers",
         )
-        assert loop.time() - frozen_at < 12
+        assert_in_time(loop.time() - frozen_at, 12, "the next writes")
         acknowledged = {writer.key: writer.acknowledged for writer in writers}
         # Requests sent while it is paused are the first thing that it handles afterwards.
         asking = [group.create_task(_read(old, writer.key)) for writer in writers for _ in range(3)]

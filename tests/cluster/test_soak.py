@@ -1,12 +1,11 @@
 """Memory, descriptors and threads stay flat under a steady load over a bounded set of data.
 
-`REGISTRY_SOAK_SECONDS` sets the duration (30 minutes in `make soak-campaign`). The short form ends
+Its campaign lasts 30 minutes. The short form ends
 before the caches are full, so it checks only descriptors and threads.
 """
 
 from __future__ import annotations
 
-import os
 import random
 import time
 from collections.abc import Sequence
@@ -23,8 +22,11 @@ import pytest
 from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import size
 
-SECONDS = float(os.environ.get("REGISTRY_SOAK_SECONDS", "5"))
+pytestmark = pytest.mark.slow
+
+SECONDS = size(5, 1800)
 SAMPLES = max(10, int(SECONDS / 10))
 CYCLE_S = 0.1
 #: The share of the run that is not judged. In the long form, the first tombstones expire in it.

@@ -14,13 +14,11 @@ or the addresses of servers. An attacker cannot become a server without answerin
 that one attacker can occupy is limited. An agent neither exits nor raises exceptions because of
 received data.
 
-`make stranger-campaign` runs all attacks several times in random order. REGISTRY_STRANGERS_ROUNDS
-is the number of rounds, and REGISTRY_STRANGERS_SEED replays one.
+Its campaign runs all attacks several times in random order; `REGISTRY_STRANGERS_SEED` replays one.
 """
 
 from __future__ import annotations
 
-import os
 import random
 import time
 from collections.abc import Iterator
@@ -33,21 +31,20 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import assert_in_time, size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.seeds import seed_from
 from support.steady_load import SteadyLoad
 from support.strangers import Stranger, Target, dns, gossip, http, server_port
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.slow
 
-ROUNDS = int(os.environ.get("REGISTRY_STRANGERS_ROUNDS", "1"))
+ROUNDS = size(1, 10)
 SEED = seed_from("REGISTRY_STRANGERS_SEED")
 RECORDINGS = Path(__file__).parents[1] / "unit" / "membership" / "testdata" / "gossip"
 
-#: Limit for the 95th percentile of the latency of writes and default reads during an attack. Other
-#: work on the machine can exceed it, so an attack that seems to succeed is repeated.
+#: Limit for the 95th percentile of the latency of writes and default reads during an attack.
 LATENCY_MAX_S = 0.2
-TRIES_MAX = 3
 #: Minimum number of measured requests per attack.
 REQUESTS_MIN = 20
 #: Limits for the memory and the log that attacks can make an agent use.
@@ -226,13 +223,11 @@ def test_an_attack_does_no_harm(arena: Arena, stranger: Stranger) -> None:
     attacked = arena.begin()
     attacked.is_flooded |= stranger is gossip.joins_with_thousands
     gossip_heals = not (attacked.is_flooded and stranger in FALSE_CLAIMS)
-    latencies: list[float] = []
     try:
-        while not latencies or (min(latencies) > LATENCY_MAX_S and len(latencies) < TRIES_MAX):
-            began_at = time.monotonic()
-            stranger(attacked.target)
-            latencies.append(attacked.check(began_at, gossip_heals=gossip_heals))
-        assert min(latencies) < LATENCY_MAX_S
+        began_at = time.monotonic()
+        stranger(attacked.target)
+        latency_s = attacked.check(began_at, gossip_heals=gossip_heals)
+        assert_in_time(latency_s, LATENCY_MAX_S, "95 % of the requests")
     except BaseException:
         arena.end()
         raise

@@ -11,6 +11,8 @@ from registry.http.ui.files import BUILT, POLICY
 from registry.testing.process import AgentProcess
 from support.packages import REPOSITORY, copy_registry, install_from
 
+pytestmark = pytest.mark.slow
+
 MEDIA_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",

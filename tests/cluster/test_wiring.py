@@ -290,6 +290,7 @@ def test_autopilot_settings_apply_to_the_whole_cluster(cluster: AgentCluster) ->
 # Taking the cluster apart
 
 
+@pytest.mark.slow
 def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_path: Path) -> None:
     client, lost = cluster.clients
     cluster.clients[0].client.kv_put("kept", b"here")

@@ -1,13 +1,12 @@
 """Replay recorded conversations, which define the API for existing clients.
 
 The requests go to a new agent, with and without a data directory, and to a follower and a client
-agent of a cluster with three servers. `make conformance-campaign` repeats this several times in
+agent of a cluster with three servers. Its campaign repeats this several times in
 random order. `REGISTRY_LOG_ENGINE` selects the engine.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import shutil
@@ -37,10 +36,11 @@ from registry.client import Client, Settings
 from registry.testing.agent_cluster import AgentCluster, Host
 from registry.testing.process import AgentProcess
 from support import comparing_agent
+from support.campaign import IS_LONG, size
 from support.chosen_engine import CHOSEN, ClusterOnChosenEngine, chosen_arguments
 
 KIT = Path(__file__).resolve().parent
-ROUNDS = int(os.environ.get("REGISTRY_CONFORMANCE_ROUNDS", "1"))
+ROUNDS = size(1, 3)
 
 PROGRAM = f"{sys.executable} -m registry"
 MODES = {
@@ -148,6 +148,7 @@ class Replayed:
 
 
 @pytest.mark.parametrize("number", range(ROUNDS))
+@pytest.mark.slow
 def test_http_of_a_cluster(cluster: AgentCluster, tmp_path: Path, number: int) -> None:
     """A follower and a client agent respond like a single server, at the same time."""
     on_follower = recordings_for(KIT / "cases", IN_A_CLUSTER)
@@ -182,7 +183,7 @@ def test_command_line(number: int) -> None:
     assert_passed(output, case_count(KIT / "cli"))
 
 
-@pytest.mark.skipif(ROUNDS == 1, reason="takes long: a part of make conformance-campaign")
+@pytest.mark.campaign
 @pytest.mark.parametrize("number", range(ROUNDS))
 @pytest.mark.parametrize("asked", ["follower", "client"])
 def test_command_line_of_a_cluster(
@@ -198,7 +199,7 @@ def test_command_line_of_a_cluster(
 
 def access_control_cases(kind: str, folder: Path, program: str = PROGRAM) -> tuple[list[str], int]:
     """The arguments that replay a set with access control, and the number of its cases."""
-    chosen = [one for one in recordings_of(KIT / kind) if ROUNDS > 1 or one.area != SLOW_AREA]
+    chosen = [one for one in recordings_of(KIT / kind) if IS_LONG or one.area != SLOW_AREA]
     count = write(chosen + (engine_case() if kind == "cases-acl" else []), folder)
     shutil.copy(KIT / kind / SETTINGS, folder)
     return ["--cases", str(folder), "--agent", agent_command(program, "server")], count
@@ -217,7 +218,7 @@ def test_command_line_with_access_control(number: int, tmp_path: Path) -> None:
     assert_passed(replay_command_lines(*arguments), count)
 
 
-@pytest.mark.skipif(ROUNDS == 1, reason="takes long: a part of make conformance-campaign")
+@pytest.mark.campaign
 def test_enforcement_in_a_cluster(tmp_path: Path) -> None:
     """A follower and a client agent pass tokens on, and return denials like a single server."""
     areas = ("enforce-kv", "enforce-catalog", "enforce-query", "enforce-operator")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import random
 from fnmatch import fnmatch
 from pathlib import Path
 
-#: Positions for each file in `make damage-campaign`; 0 selects the short form.
-ROUNDS = int(os.environ.get("REGISTRY_DAMAGE_ROUNDS", "0"))
+from support.campaign import size
+
+#: Positions for each file in `make campaign NAME=damage`; 0 selects the short form.
+ROUNDS = size(0, 10)
 
 DAMAGES = ("flip", "cut", "empty", "delete")
 

@@ -1,6 +1,6 @@
 """Three servers and a client agent on a real engine, while servers or the engine fail.
 
-`REGISTRY_ENGINE_ROUNDS` says how often the `test_history_*` tests repeat their fault (1 here).
+In their campaign, the `test_history_*` tests repeat their fault 30 times.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from registry.client import ApiError
 from registry.hooks import LogTrimmed
 from registry.testing.agent_cluster import AgentCluster, alive_seen_by, loopback_address
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import size
 from support.chosen_engine import skip_without
 from support.engines import RunningEngine, engine_of, running_engine
 from support.history_load import (
@@ -36,7 +37,7 @@ from support.history_load import (
 )
 from support.seeds import seed_from
 
-ROUNDS = int(os.environ.get("REGISTRY_ENGINE_ROUNDS", "1"))
+ROUNDS = size(1, 30)
 SEED = seed_from("REGISTRY_ENGINE_SEED")
 
 CONFIG = {
@@ -53,7 +54,6 @@ FOLLOWER_PAUSE_S = 2.5
 REFUSAL_S_MAX = 15
 
 pytestmark = pytest.mark.timeout(120 + 30 * ROUNDS)
-long_form = pytest.mark.skipif(ROUNDS == 1, reason="takes long: a part of make engine-campaign")
 
 
 @contextmanager
@@ -201,7 +201,7 @@ class OnEachEngine:
 
         await scene.survive(pause)
 
-    @pytest.mark.parametrize("how", [pytest.param("stopped", marks=long_form), "paused"])
+    @pytest.mark.parametrize("how", [pytest.param("stopped", marks=pytest.mark.campaign), "paused"])
     async def test_without_the_engine_the_cluster_is_read_only(
         self, scene: Scene, how: str
     ) -> None:
@@ -232,7 +232,7 @@ class OnEachEngine:
 
         await scene.survive(lambda _: asyncio.to_thread(outage), rounds=1)
 
-    @long_form
+    @pytest.mark.campaign
     async def test_the_engine_stops_first_and_starts_last(self, scene: Scene) -> None:
         cluster = scene.cluster
 
@@ -257,7 +257,7 @@ class OnEachEngine:
 
         await scene.survive(restart, rounds=1)
 
-    @long_form
+    @pytest.mark.campaign
     async def test_a_new_server_joins_after_trimming(self, scene: Scene, tmp_path: Path) -> None:
         cluster, arguments = scene.cluster, ("-server", *scene.engine.arguments)
         new = AgentProcess(tmp_path, name="new", address=loopback_address(), arguments=arguments)
@@ -287,7 +287,7 @@ class TestPostgres(OnEachEngine):
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text()
         stack.enter_context(paused(*map(int, children.split())))
 
-    @pytest.mark.parametrize("how", [pytest.param("clean", marks=long_form), "crash"])
+    @pytest.mark.parametrize("how", [pytest.param("clean", marks=pytest.mark.campaign), "crash"])
     async def test_history_with_restarts_of_the_engine(self, scene: Scene, how: str) -> None:
         async def restart(_: int) -> None:
             async with scene.load.full_speed():

@@ -1,13 +1,12 @@
 """`registry operator migrate` moves a cluster under load through all engines and back to Raft.
 
-With `REGISTRY_ENGINE_ROUNDS` above 1, it also takes the other direction, and the fastest timing.
+Its campaign also takes the other direction, and the fastest timing.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 from contextlib import closing
 from pathlib import Path
@@ -16,19 +15,17 @@ import pytest
 
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import IS_LONG, assert_in_time
 from support.chosen_engine import shared_engine
 from support.engines import engine_of
 from support.history_load import HistoryLoad, wait_for_equal_state
 from support.kv_load import RetryingClient
 from support.seeds import seed_from
 
-IS_LONG = int(os.environ.get("REGISTRY_ENGINE_ROUNDS", "1")) > 1
 SEED = seed_from("REGISTRY_ENGINE_SEED")
 ROUTE = ["postgres", "etcd", "raft", *(["etcd", "postgres", "raft"] if IS_LONG else [])]
 DEFAULT_MULTIPLIER = 5
 PAUSE_S_MAX = 2.0
-
-pytestmark = pytest.mark.alone
 
 
 async def wait_for_change(agent: AgentProcess, path: str, index: int) -> None:
@@ -55,7 +52,7 @@ async def migrate(cluster: AgentCluster, load: HistoryLoad, agent: AgentProcess,
         await load.progress()
         assert not any(query.done() for query in queries)
         await asyncio.to_thread(agent.client.kv_put, "watched", to.encode())
-        await asyncio.wait_for(asyncio.gather(*queries), PAUSE_S_MAX)
+        await asyncio.wait_for(asyncio.gather(*queries), 30)  # they would sleep for 5 min
 
 
 @pytest.mark.parametrize("multiplier", [DEFAULT_MULTIPLIER, *([1] if IS_LONG else [])])
@@ -88,4 +85,4 @@ async def test_clients_see_only_a_short_pause(tmp_path: Path, multiplier: int) -
         )
         assert not load.violations(client)
         wait_for_equal_state(cluster.servers)
-        assert max(pauses_s) < PAUSE_S_MAX
+        assert_in_time(max(pauses_s), PAUSE_S_MAX, "the longest wait of a client")

@@ -120,6 +120,7 @@ def test_servers_agree_on_a_leader(cluster: Path) -> None:
     assert (status, states) == (0, ["follower", "follower", "leader"])
 
 
+@pytest.mark.slow
 def test_the_image_is_built_by_pip_alone() -> None:
     if shutil.which("docker") is None:
         pytest.skip("no docker on this machine")

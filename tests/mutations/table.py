@@ -1,4 +1,4 @@
-"""Each rule, the edits that remove it, and what notices that. `make mutations` tries them."""
+"""Each rule, the edits that remove it, and what notices that. A campaign tries them."""
 
 from mutations.disk_rules import DISK_RULES
 from mutations.engine_rules import ENGINE_RULES

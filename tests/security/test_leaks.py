@@ -1,9 +1,8 @@
-"""Generated requests with weak tokens leak nothing. `make leak-campaign` sends 20,000."""
+"""Generated requests with weak tokens leak nothing. `make campaign NAME=leak` sends 20,000."""
 
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
@@ -18,11 +17,12 @@ from registry.state.access import any_token
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet
 from registry.testing.process import wait_until
+from support.campaign import size
 from support.leaks.cluster import MASTER, guarded_cluster
 from support.leaks.search import ALL_ROWS, LeakSearch
 from support.seeds import seed_from
 
-REQUESTS = int(os.environ.get("REGISTRY_LEAK_REQUESTS", "300"))
+REQUESTS = size(300, 20_000)
 SEED = seed_from("REGISTRY_LEAK_SEED")
 
 

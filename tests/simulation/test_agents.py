@@ -1,4 +1,4 @@
-"""The short form of `make simulate`. The simulator needs a process of its own; see README.md."""
+"""The short forms of the simulation campaign. The simulator needs a process of its own."""
 
 from __future__ import annotations
 
@@ -29,13 +29,19 @@ def simulate(line: str, *more: str, hash_seed: int = 1, status: int = 0) -> str:
     return ended.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_agents_survive_200_short_runs_and_the_last_one_replays() -> None:
-    output = simulate("--seeds 0-199 --seconds 2 --digests --counts")
+def test_agents_survive_200_short_runs() -> None:
+    output = simulate("--seeds 0-199 --seconds 2 --counts")
     assert "200 seeds, 0 failed" in output
     assert [event for event in EVENTS if f" {event}\n" not in output] == []
-    (line,) = re.findall(r"seed 199 digest \w+", output)
-    replay = simulate("--seeds 199 --seconds 2 --digests --logs debug", hash_seed=2)
+
+
+def test_agents_survive_20_short_runs_and_the_last_one_replays() -> None:
+    output = simulate("--seeds 200-219 --seconds 2 --digests")
+    assert "20 seeds, 0 failed" in output
+    (line,) = re.findall(r"seed 219 digest \w+", output)
+    replay = simulate("--seeds 219 --seconds 2 --digests --logs debug", hash_seed=2)
     assert line in replay
     assert "s1 INFO raft role is" in replay
 

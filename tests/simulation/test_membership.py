@@ -1,13 +1,12 @@
 """Whole pools of real SWIM cores on a virtual clock: the guarantees of a pool.
 
-The seed determines each run, and a failure prints it. `REGISTRY_MEMBERSHIP_LONG=1` (`make
-membership-campaign`) runs the large versions: 200 nodes for an hour.
+The seed determines each run, and a failure prints it. Its campaign
+runs the large versions: 200 nodes for an hour.
 """
 
 from __future__ import annotations
 
 import gc
-import os
 import random
 import statistics
 from functools import partial
@@ -18,10 +17,9 @@ import pytest
 from registry.membership.swim.config import SwimConfig
 from registry.membership.swim.wire import NodeState
 from registry.values.members import MemberStatus
+from support.campaign import IS_LONG
 from support.gossip_profiles import CONSUL_DEV, SERF_LOCAL
 from support.swim import SimulatedNode, SwimPool
-
-LONG = bool(os.environ.get("REGISTRY_MEMBERSHIP_LONG"))
 
 SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
@@ -70,9 +68,9 @@ def leaves(pool: SwimPool) -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("config", "count"),
     [
-        pytest.param(LAN, 200 if LONG else 100, id="lan"),
-        pytest.param(LOCAL, 200 if LONG else 60, id="local"),
-        pytest.param(DEV, 200 if LONG else 60, id="consul-dev"),
+        pytest.param(LAN, 200 if IS_LONG else 100, id="lan"),
+        pytest.param(LOCAL, 200 if IS_LONG else 60, id="local"),
+        pytest.param(DEV, 200 if IS_LONG else 60, id="consul-dev"),
     ],
 )
 @pytest.mark.timeout(3600)
@@ -81,7 +79,7 @@ def test_a_failed_node_is_dead_to_all_within_10_s(config: SwimConfig, count: int
     pool = grown(1, count, config)
     rng = random.Random(1)
     taken_s = []
-    for _ in range(100 if LONG else 2):
+    for _ in range(100 if IS_LONG else 2):
         pool.run(rng.uniform(0, 2 * SECOND_MS))
         victim = rng.choice(list(pool.nodes))
         pool.stop(victim)
@@ -111,7 +109,7 @@ def come_back(pool: SwimPool, name: str) -> None:
 def test_a_member_that_pauses_for_a_few_seconds_is_not_declared_dead() -> None:
     """The number of accusers does not matter: a pool of 80 waits as long for it as a pool of 56."""
     pool = grown(3, 80, LAN)
-    for number in range(20 if LONG else 5):
+    for number in range(20 if IS_LONG else 5):
         name = f"n{number}"
         pool.block(name)
         pool.run(7 * SECOND_MS)
@@ -130,7 +128,7 @@ def none_suspected(pool: SwimPool) -> bool:
 def test_no_live_node_stays_dead_under_20_percent_loss(stream_ping: bool) -> None:
     """Simulates up to an hour. Without the TCP fallback, suspicions are common but refuted."""
     config = msgspec.structs.replace(LAN, stream_ping=stream_ping)
-    count, minutes = (200, 60) if LONG else (12, 5)
+    count, minutes = (200, 60) if IS_LONG else (12, 5)
     pool = grown(4, count, config)
     gc.freeze()  # scanning the whole pool repeatedly takes a quarter of the time
     pool.loss = 0.2
@@ -138,7 +136,7 @@ def test_no_live_node_stays_dead_under_20_percent_loss(stream_ping: bool) -> Non
         # A node that was wrongly declared dead returns within a minute, even under loss.
         pool.run(MINUTE_MS)
         assert pool.run(MINUTE_MS, lambda: all_alive(pool)), f"after {minute} minutes"
-        if LONG:
+        if IS_LONG:
             print(
                 f"minute={minute} packets={pool.packets} wrong_deaths={len(leaves(pool))}",
                 flush=True,
@@ -161,6 +159,7 @@ def own_incarnation(node: SimulatedNode) -> int:
     return myself.incarnation
 
 
+@pytest.mark.slow
 def test_halves_that_forgot_each_other_heal_when_one_member_rejoins() -> None:
     """After a long partition, dead members are dropped. The layer above tries to rejoin them."""
     pool = grown(6, 40, LAN)
@@ -176,14 +175,15 @@ def test_halves_that_forgot_each_other_heal_when_one_member_rejoins() -> None:
 
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("seconds", [40, 60, 120, 300])
+@pytest.mark.slow
 def test_a_partition_of_half_heals_within_60_s(seconds: int) -> None:
     """The lower layer may have dropped the other half, list it as dead, or both in part.
 
     On its own, SWIM heals only small pools. The layer above retries failed members.
     """
-    for seed in range(10, 20 if LONG else 11):
+    for seed in range(10, 20 if IS_LONG else 11):
         print(f"seed={seed} seconds={seconds}")
-        assert heals_after_s(seed, 200 if LONG else 40, seconds * SECOND_MS) <= 60
+        assert heals_after_s(seed, 200 if IS_LONG else 40, seconds * SECOND_MS) <= 60
 
 
 def heals_after_s(seed: int, count: int, partition_ms: int) -> float:

@@ -1,7 +1,7 @@
 """Three servers and a client go from the last release to this version and back, under load.
 
-`REGISTRY_UPGRADE_FROM` names another commit. The short form runs the sources of this version. With
-`REGISTRY_UPGRADE_ROUNDS` above 1 it runs their wheel, also kills agents, and ends the upgrade.
+`REGISTRY_UPGRADE_FROM` names another commit. The short form runs the sources of this version. Its
+campaign runs their wheel, also kills agents, and ends the upgrade.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from registry.state.backup.dump import read_dump
 from registry.state.base import FEATURE_LEVEL
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
+from support.campaign import IS_LONG, size
 from support.history_load import HistoryLoad, wait_for_equal_state
 from support.kv_load import RetryingClient
 from support.packages import REPOSITORY, install_registry
@@ -29,9 +30,10 @@ from support.seeds import seed_from
 from support.upgrades.releases import LAST_RELEASE, history_error, install_commit, level_of
 from support.upgrades.stored import answers_now, config_for, fill, snapshot_of
 
+pytestmark = pytest.mark.slow
+
 RELEASE = os.environ.get("REGISTRY_UPGRADE_FROM") or LAST_RELEASE
-ROUNDS = int(os.environ.get("REGISTRY_UPGRADE_ROUNDS", "1"))
-IS_LONG = ROUNDS > 1
+ROUNDS = size(1, 3)
 SEED = seed_from("REGISTRY_UPGRADE_SEED")
 
 CONFIG = {

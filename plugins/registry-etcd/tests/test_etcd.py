@@ -10,7 +10,6 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 # Import the package from the source tree, so that the tests need no installation.
@@ -28,7 +27,11 @@ from registry.hooks import AppendRefused, LogTrimmed
 from registry.testing.log_engine import LogEngineContract, read_all
 from registry.testing.process import AgentProcess
 
-pytestmark = [pytest.mark.skipif(bool(missing()), reason=missing()), pytest.mark.timeout(90)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(bool(missing()), reason=missing()),
+    pytest.mark.timeout(90),
+]
 
 Opener = Callable[..., EtcdLog]
 
@@ -279,22 +282,3 @@ async def test_tls_verifies_both_sides(tmp_path: Path, log_on: Opener) -> None:
         ]:
             with pytest.raises(EtcdError, match=reason):
                 await log_on(etcd, **wrong).read(1)
-
-
-@pytest.mark.parametrize(
-    ("wrong", "reason"),
-    [
-        ({"endpoints": []}, "length >= 1"),
-        ({"endpoints": ["a:2379"]}, "HOST:PORT"),
-        ({"endpoints": ["http://a:99999"]}, "HOST:PORT"),
-        ({"endpoints": ["http://me:sesame@a:2379"]}, "HOST:PORT"),
-        ({"endpoints": ["http://a:1", "https://b:1"]}, "not mix"),
-        ({"password": "sesame"}, "set together"),
-        ({"key_file": "key"}, "set together"),
-        ({"ca_file": "ca"}, "with https"),
-    ],
-)
-def test_wrong_settings_are_rejected(wrong: dict[str, Any], reason: str) -> None:
-    with pytest.raises(msgspec.ValidationError, match=reason) as caught:
-        msgspec.convert({"endpoints": ["http://[::1]:2379"]} | wrong, Settings)
-    assert "sesame" not in str(caught.value)

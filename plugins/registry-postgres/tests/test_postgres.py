@@ -30,7 +30,7 @@ from registry.errors import RegistryError
 from registry.hooks import AppendRefused
 from registry.testing.log_engine import LogEngineContract, read_all
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(missing()), reason=missing())]
 
 README = (Path(__file__).resolve().parents[1] / "README.md").read_text()
 SESSIONS = "FROM pg_stat_activity WHERE application_name = 'registry'"

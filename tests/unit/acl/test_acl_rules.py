@@ -13,6 +13,7 @@ from registry.acl.rights import Decision, Need, Rights
 from registry.acl.rules import RULES_LENGTH_MAX, AclRule, parse_rules, rules_error
 from registry.errors import PermissionDenied
 from registry.rpc.faults import error_of, fault_of
+from support.campaign import assert_in_time
 
 WRITE_ALL = 'key_prefix "" { policy = "write" } '
 SECRETS = 'key_prefix "a" { policy = "read" secrets = "read" } '
@@ -95,7 +96,7 @@ def test_no_name_escapes_from_the_text_of_its_rule(name: str) -> None:
 def test_hostile_texts_are_rejected_quickly(start: str, part: str, end: str) -> None:
     began = time.thread_time()
     assert rules_error(start + part * (RULES_LENGTH_MAX // len(part) - 9) + end)
-    assert time.thread_time() - began < 2.5  # quadratic work takes many times longer
+    assert_in_time(time.thread_time() - began, 2.5, "linear work")
 
 
 def test_a_text_has_a_maximum_length() -> None:

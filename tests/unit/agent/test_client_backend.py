@@ -28,6 +28,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.testing.ports import free_ports
+from support.campaign import assert_in_time
 from support.servers import DATACENTER, LocalCluster, LocalServer, cluster_of, until
 
 HOLD_S = 2.0
@@ -177,7 +178,9 @@ async def test_a_blocking_read_keeps_its_deadline_on_another_server(
         await cluster.kill(server_of(cluster, client))
         result = await reading
     assert (result.index, result.value) == (before.index, before.value)
-    assert 2.4 <= asyncio.get_running_loop().time() - began < 4
+    took_s = asyncio.get_running_loop().time() - began
+    assert took_s >= 2.4
+    assert_in_time(took_s, 4, "the read")
 
 
 async def test_cancelling_a_read_ends_it_on_all_servers(
@@ -255,7 +258,7 @@ async def test_without_a_quorum_requests_fail_after_the_hold_time(
         outcome(client.read(KvGet(key=b"a"), ReadOptions(min_index=1, wait_ms=60_000))),
     )
     assert [type(result) for result in results] == [NoLeader] * 3
-    assert loop.time() - began < HOLD_S + 1.5
+    assert_in_time(loop.time() - began, HOLD_S + 1.5, "the hold time")
     stale = await client.read(KvGet(key=b"a"), ReadOptions(mode="stale"))
     assert (stale.mode, stale.known_leader) == ("stale", False)
 
@@ -271,7 +274,8 @@ async def test_without_servers_requests_fail_after_the_hold_time(known: int) -> 
             outcome(client.ask(calls.FactsCall())),
         )
         assert [type(result) for result in results] == [NoLeader] * 3
-        assert HOLD_S * 0.9 <= loop.time() - began < HOLD_S + 1
+        assert loop.time() - began >= HOLD_S * 0.9
+        assert_in_time(loop.time() - began, HOLD_S + 1, "the hold time")
 
 
 async def test_a_new_server_ends_the_wait(cluster: LocalCluster) -> None:

@@ -15,6 +15,7 @@ from registry.http.filter import TOO_LARGE, compile_filter
 from registry.http.shapes.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
 from registry.server.reading import filters
 from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
+from support.campaign import assert_in_time
 
 PREFIX = "Failed to create boolean expression evaluator: "
 
@@ -213,8 +214,7 @@ def test_limits(expression: str, reason: str) -> None:
     with pytest.raises(HttpError) as refused:
         compile_filter(expression, ServiceNodeView)
     assert (refused.value.status, refused.value.text) == (400, f"{TOO_LARGE}: {reason}")
-    # Generous, for a busy machine. Parsing the whole text would take minutes.
-    assert time.perf_counter() - started < 2
+    assert_in_time(time.perf_counter() - started, 2, "the refusal")  # parsing would take minutes
 
 
 def test_expressions_within_the_limits() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import threading
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
@@ -107,9 +106,7 @@ async def test_slow_creation_continues_in_the_plugin(plugins: Plugins) -> None:
         go_on.wait()
         return Where()
 
-    begin = time.monotonic()
-    runner = make(plugins, create)
-    assert time.monotonic() - begin < 1
+    runner = make(plugins, create)  # returns although `create` still waits
     go_on.set()
     assert (await runner.run()).status == "passing"
 

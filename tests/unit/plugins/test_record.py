@@ -21,6 +21,7 @@ from registry.plugins.record import (
     PluginRecord,
 )
 from registry.plugins.threads import OUTSTANDING_MAX
+from support.campaign import assert_in_time
 
 HOOK = "registry_something"
 
@@ -209,4 +210,4 @@ async def test_waiting_calls_end_when_the_breaker_opens(record: PluginRecord) ->
         go_on.set()
     assert all(isinstance(result, PluginError) for result in results)
     assert "is paused" in str(results[-1])
-    assert time.monotonic() - begin < 5
+    assert_in_time(time.monotonic() - begin, 5, "the calls")

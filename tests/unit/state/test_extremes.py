@@ -36,6 +36,7 @@ from registry.state.recent import ChangedAfter, LastChanges
 from registry.state.results import decode_result, encode_result
 from registry.state.sessions import SessionList, SessionsWithTtl
 from registry.storage.memory import MemoryStore
+from support.campaign import assert_in_time
 from support.extremes import extreme, some_state
 from support.state import START_MS, checksum
 
@@ -135,7 +136,7 @@ def test_every_query_returns_quickly(filled: StateMachine, query: Query) -> None
         answer(filled, decode_query(encode_query(query)))
     except RegistryError as problem:
         assert isinstance(problem, OutOfRange)  # noqa: PT017 - an error is not required
-    assert time.process_time() - began < 0.5
+    assert_in_time(time.process_time() - began, 0.5, "the query")
 
 
 @pytest.mark.parametrize(
@@ -151,4 +152,4 @@ def test_a_long_name_takes_linear_time(query: Query) -> None:
     replica.apply(KvSet(key=b"a/" * 500_000 + b"z"))
     began = time.process_time()
     answer(replica.machine, query)
-    assert time.process_time() - began < 0.5
+    assert_in_time(time.process_time() - began, 0.5, "the query")

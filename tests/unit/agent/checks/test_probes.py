@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 from collections.abc import AsyncIterator
 from concurrent import futures
 from contextlib import asynccontextmanager
@@ -22,6 +21,7 @@ from registry.agent.http_clients import ClientTls, HttpClients
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
+from support.authorities import FileAuthority
 from support.local_agent import make_local
 from support.manual_clock import ManualClock
 
@@ -251,16 +251,16 @@ async def test_http_certificates(tmp_path: Path, clients: HttpClients) -> None:
     trusted."""
     import ssl
 
-    certificate, key = self_signed(tmp_path)
+    files = FileAuthority(tmp_path).issue("localhost")
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    server.load_cert_chain(certificate, key)
+    server.load_cert_chain(files["cert_file"], files["key_file"])
     async with http_target(ssl=server) as target:
         url = f"https://{target.address}/ok"
         refused = await http_runner(clients, url).run()
         assert refused.status == "critical"
         assert "certificate" in refused.output
         assert (await http_runner(clients, url, tls_skip_verify=True).run()).status == "passing"
-        trusting = HttpClients(ClientTls(ca_file=str(certificate)))
+        trusting = HttpClients(ClientTls(ca_file=files["ca_file"]))
         assert (await http_runner(trusting, url).run()).status == "passing"
         await trusting.aclose()
 
@@ -366,7 +366,8 @@ async def test_grpc_without_a_server() -> None:
 
 
 async def test_grpc_with_tls(tmp_path: Path) -> None:
-    certificate, key = self_signed(tmp_path)
+    files = FileAuthority(tmp_path).issue("localhost")
+    certificate, key = Path(files["cert_file"]), Path(files["key_file"])
     server = health_server({"": 1})
     credentials = grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())])
     port = server.add_secure_port("127.0.0.1:0", credentials)
@@ -409,14 +410,3 @@ def test_grpc_requests_are_encoded() -> None:
     assert grpc_check.encode_request("") == b""
     assert grpc_check.encode_request("web") == b"\x0a\x03web"
     assert grpc_check.encode_request("a" * 200) == b"\x0a\xc8\x01" + b"a" * 200
-
-
-def self_signed(directory: Path) -> tuple[Path, Path]:
-    """Create a certificate for 127.0.0.1 and its key with openssl."""
-    certificate, key = directory / "cert.pem", directory / "key.pem"
-    request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
-    request += ["-subj", "/CN=localhost"]
-    names = ["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"]
-    files = ["-keyout", str(key), "-out", str(certificate)]
-    subprocess.run(["openssl", *request, *names, *files], check=True, capture_output=True)
-    return certificate, key

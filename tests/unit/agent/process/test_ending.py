@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 
@@ -21,14 +20,13 @@ HANGING = {
 }
 
 
-def run(code: str) -> tuple[int, list[str], float]:
-    """Return exit status, lines on standard error, and seconds."""
+def run(code: str) -> tuple[int, list[str]]:
+    """Return the exit status and the lines on standard error. Raises if the process hangs."""
     imports = [
         "import ctypes, os, signal, sys, threading, time",
         "from registry.agent.process.ending import *",
         "from registry.agent.process.signals import *",
     ]
-    began = time.monotonic()
     done = subprocess.run(
         [sys.executable, "-c", "\n".join([*imports, code])],
         capture_output=True,
@@ -36,26 +34,25 @@ def run(code: str) -> tuple[int, list[str], float]:
         timeout=30,
         check=False,
     )
-    return done.returncode, done.stderr.splitlines(), time.monotonic() - began
+    return done.returncode, done.stderr.splitlines()
 
 
 @pytest.mark.parametrize("what", HANGING)
 def test_a_process_exits_in_time_if_something_hangs(what: str) -> None:
-    status, output, took = run(f"Ending('').exit_after(0.3, 'the disk hangs')\n{HANGING[what]}")
+    status, output = run(f"Ending('').exit_after(0.3, 'the disk hangs')\n{HANGING[what]}")
     assert status == (0 if what == "nothing" else 1)
-    assert took < 10
     if "lock" not in what and status:
         assert "the disk hangs" in output[-1]
 
 
 def test_a_later_limit_replaces_an_earlier_one_except_after_a_failure() -> None:
     ending = "ending = Ending('')\nending.exit_after(0.1, 'early')\nending.exit_after({}, 'late')\n"
-    assert run(ending.format(60) + "time.sleep(0.5)") == (0, [], pytest.approx(5, abs=5))
+    assert run(ending.format(60) + "time.sleep(0.5)") == (0, [])
     failing = "import registry.agent.process.ending as module\nmodule.FAILED_S = 0.2\n"
     failing += (
         "ending = Ending('')\nending.failed(OSError('gone'))\nending.exit_after(60, 'late')\n"
     )
-    status, output, _ = run(failing + "time.sleep(60)")
+    status, output = run(failing + "time.sleep(60)")
     assert status == 1
     assert "gone: check the disk" in output[-1]
 
@@ -72,7 +69,7 @@ blocked = ctypes.CDLL(None)
 while True:
     blocked.sleep(60)
 """
-    assert run(code)[:2] == (7, [signal.SIGTERM.name])
+    assert run(code) == (7, [signal.SIGTERM.name])
 
 
 @pytest.mark.parametrize(

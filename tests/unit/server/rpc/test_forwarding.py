@@ -33,6 +33,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo
+from support.campaign import assert_in_time
 from support.servers import LocalCluster, LocalServer, cluster_of, until
 
 HOLD_S = 3.0
@@ -293,7 +294,8 @@ async def test_without_a_leader_requests_are_held_then_refused(cluster: LocalClu
     took = loop.time() - began
     assert [type(result) for result in results] == [NoLeader] * 5
     assert str(results[0]) == "No cluster leader"
-    assert HOLD_S * 0.9 <= took <= HOLD_S + 1
+    assert took >= HOLD_S * 0.9
+    assert_in_time(took, HOLD_S + 1, "the hold time")
 
 
 async def test_requests_are_held_until_there_is_a_leader() -> None:

@@ -1,0 +1,103 @@
+"""A green `make test` means that every selected test passed, at its only try."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from support import campaigns
+from support.campaign import SCALE_VARIABLE
+from support.selection import REQUIRE_PROGRAMS
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+
+FAILS_AFTER_ANOTHER = """
+seen = []
+def test_first(): seen.append(1)
+def test_second(): assert not seen
+"""
+SKIPPED = "import pytest\ndef test_it(): pytest.skip({!r})"
+MARKED = """
+import pytest
+def test_plain(): pass
+@pytest.mark.slow
+def test_slow(): assert False
+@pytest.mark.campaign
+def test_campaign(): assert False
+"""
+
+
+def make(target: str, tests: str, folder: Path, **variables: str) -> tuple[bool, str]:
+    """Run the repository's own recipe on planted tests; return success and the output."""
+    for name in ("Makefile", "pyproject.toml"):
+        shutil.copy(REPOSITORY / name, folder)
+    (folder / "tests").mkdir()
+    (folder / "plugins").mkdir()
+    (folder / "tests" / "conftest.py").write_text('pytest_plugins = ["support.selection"]')
+    (folder / "tests" / "test_planted.py").write_text(tests)
+    inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
+    environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
+    environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
+    # The environment of this run is used as it is: `--old-file` keeps make from installing.
+    arguments = [f"BIN={Path(sys.executable).parent}", "--old-file=.venv/.test", "JOBS=0"]
+    done = subprocess.run(
+        ["make", target, *arguments], cwd=folder, env=environment, capture_output=True, text=True
+    )
+    return done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_test_that_fails_only_after_another_one_fails_the_run(tmp_path: Path) -> None:
+    passed, output = make("test", FAILS_AFTER_ANOTHER, tmp_path)
+    assert "1 failed, 1 passed" in output
+    assert not passed
+
+
+def test_test_all_adds_the_slow_tests_but_no_campaign(tmp_path: Path) -> None:
+    passed, output = make("test-all", MARKED, tmp_path)
+    assert "1 passed, 2 deselected" in output
+    assert "FAILED tests/test_planted.py::test_slow" in output
+    assert "1 failed, 2 deselected" in output
+    assert not passed
+
+
+@pytest.mark.parametrize(
+    ("reason", "required", "passes"),
+    [
+        ("wrk is not installed", "", True),
+        ("wrk is not installed", "1", False),
+        ("no Docker engine is running", "1", True),
+    ],
+)
+def test_ci_fails_for_a_missing_program(
+    tmp_path: Path, reason: str, required: str, passes: bool
+) -> None:
+    passed, output = make("test", SKIPPED.format(reason), tmp_path, **{REQUIRE_PROGRAMS: required})
+    assert reason in output
+    assert passed == passes
+
+
+@pytest.mark.parametrize("name", campaigns.CAMPAIGNS)
+def test_the_files_of_a_campaign_exist(name: str) -> None:
+    words = [word for line in campaigns.CAMPAIGNS[name].commands(0.01) for word in line.split()]
+    paths = [REPOSITORY / word for word in words if word.startswith(("tests/", "plugins/"))]
+    assert paths or name in ("simulation", "mutations")
+    assert [path for path in paths if not path.exists()] == []
+
+
+def test_a_campaign_runs_every_file_that_has_tests_for_campaigns_only() -> None:
+    lines = [line for each in campaigns.CAMPAIGNS.values() for line in each.commands(1)]
+    run = tuple(word for line in lines for word in line.split() if word.startswith("tests/"))
+    files = [path for path in (REPOSITORY / "tests").rglob("test_*.py") if path != Path(__file__)]
+    marked = [path for path in files if "mark.campaign" in path.read_text()]
+    assert marked
+    assert [path for path in marked if not str(path.relative_to(REPOSITORY)).startswith(run)] == []
+
+
+@pytest.mark.parametrize(("name", "scale"), [("crsh", "1"), ("crash", "0"), ("crash", "many")])
+def test_a_wrong_name_or_scale_is_refused(name: str, scale: str) -> None:
+    assert isinstance(campaigns.main(name, scale), str)
