@@ -265,7 +265,7 @@ async def test_reports_of_ttl_checks(api: httpx.AsyncClient, local: LocalState) 
 
 @pytest.mark.parametrize(
     ("query", "kept"),
-    [("", ["a"]), ("=true", ["a"]), ("=false", ["a", "b"]), ("=yes", ["a", "b"])],
+    [("", ["a"]), ("=true", ["a"]), ("=false", ["a", "b"]), ("=0", ["a", "b"])],
 )
 async def test_replacing_checks(
     api: httpx.AsyncClient, local: LocalState, query: str, kept: list[str]
