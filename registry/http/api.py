@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, wraps
 from typing import (
@@ -39,6 +39,7 @@ from registry.http.operations import (
     indexed,
 )
 from registry.http.operations import HttpError as HttpError
+from registry.http.subjects import Subject, Subjects
 from registry.server.reading.shared_reads import SharedReads
 from registry.state.base import Query, ReadOptions, ReadResult
 
@@ -162,6 +163,13 @@ class ApiRequest(msgspec.Struct, frozen=True):
     send_early: Callable[[ApiResponse], None] | None = None
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
+    #: None if the agent has neither blocked endpoints nor an audit log.
+    subjects: Subjects | None = None
+
+    def declare(self, subjects: Iterable[Subject]) -> None:
+        """Name what the request reaches beyond its own path. Raise `HttpError` 403 if blocked."""
+        if self.subjects is not None:
+            self.subjects.declare(subjects)
 
     @property
     def token(self) -> str:

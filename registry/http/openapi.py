@@ -31,8 +31,9 @@ from registry.http.operations import (
     argument,
 )
 from registry.http.params import ABSENT, DATACENTER, PRETTY
-from registry.http.pipeline import BLOCKED, RESTRICTED
+from registry.http.pipeline import RESTRICTED
 from registry.http.routing import RoutedPattern, Router
+from registry.http.subjects import BLOCKED
 from registry.http.targets import NAMESPACED
 
 PATH: Final = "/v1/openapi.json"

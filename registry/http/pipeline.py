@@ -44,6 +44,7 @@ from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
+from registry.http.subjects import Subject, Subjects
 from registry.http.targets import resolve
 from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
@@ -55,7 +56,6 @@ logger = logging.getLogger("registry.http")
 #: Longest URL in the log, in characters. Otherwise a few requests could fill the disk.
 _SHOWN_URL_MAX = 2048
 
-BLOCKED = "Endpoint is blocked by agent configuration"
 RESTRICTED = "Access is restricted"
 NOT_REDIRECTED = (
     "A write is never redirected: remove the doubled slash or the dots from the path of the "
@@ -90,6 +90,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     #: The bytes of the request, if it arrived alone in one packet.
     packet: bytes = b""
     send_early: Callable[[ApiResponse], None] | None = None  # see `ApiRequest`
+    subjects: Subjects | None = None  # set by the audit log, which reads them afterwards
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
@@ -167,7 +168,8 @@ class RequestPipeline:
         self._has_acl = config.acl.enabled
         self._pretty_always = config.dev_mode
         self._filter_unprintable = not config.disable_http_unprintable_char_filter
-        self._blocked = tuple(config.http_config.block_endpoints)
+        blocked = config.http_config.block_endpoints
+        self._blocked = {*blocked, *map(unquote, blocked)}  # operators also copy escaped paths
         self._writers = tuple(
             ipaddress.ip_network(network, strict=False)
             for network in config.http_config.allow_write_http_from
@@ -253,7 +255,7 @@ class RequestPipeline:
         """Whether the filter refuses the path. A name from a body can still be read and removed."""
         if not self._filter_unprintable or is_printable(path):
             return False
-        return not path.startswith("/v1/") or (method == "PUT" and path.startswith(_NEW_NAMES))
+        return method == "PUT" and path.startswith(_NEW_NAMES)
 
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
         pretty = self._pretty_always or PRETTY.of(request)
@@ -296,6 +298,7 @@ class RequestPipeline:
             agent=agent,
             method=incoming.method,
             path=path,
+            subjects=incoming.subjects or (Subjects(self._blocked) if self._blocked else None),
             raw_target=(incoming.raw_path, incoming.query),
             argument=match.argument,
             query=query,
@@ -345,9 +348,9 @@ class RequestPipeline:
             return _error_response(request, incoming.raw_path, incoming.query, problem)
 
     async def _handle(self, request: ApiRequest, endpoint: RoutedPattern) -> ApiResponse:
-        if self._blocked and request.path.startswith(self._blocked):
-            raise HttpError(403, BLOCKED)
         method = request.method
+        if request.subjects is not None:
+            request.subjects.validate([Subject(request.path)])
         handler = endpoint.handlers.get(method)
         if handler is None:
             if method == "OPTIONS":

@@ -17,12 +17,14 @@ from msgspec.structs import replace
 from registry.acl.rights import Rights
 from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
-from registry.http import openapi
+from registry.http import openapi, subjects
 from registry.http.api import ApiRequest, ApiResponse, Handler, Route, guarded
 from registry.http.operations import Guard
 from registry.http.routing import Router
 from registry.http.targets import validate_datacenter
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.key_listings import KvKeys, KvList
+from registry.state.kv import KvGet
 
 T = TypeVar("T")
 
@@ -49,6 +51,7 @@ def _handler_of(route: HttpRoute) -> Handler:
 
     @wraps(route.handler)
     async def handle(request: ApiRequest) -> ApiResponse:
+        request.declare(subjects.of_right(guard, request.argument))
         validate_datacenter(request)
         response: ApiResponse = await route.handler(
             _request_for_plugin(request, asyncio.get_running_loop())
@@ -63,8 +66,10 @@ def _handler_of(route: HttpRoute) -> Handler:
 class PluginAgent:
     """The agent for a plugin's handler. Reads and writes run on the agent's event loop."""
 
-    def __init__(self, agent: AgentFacade, loop: asyncio.AbstractEventLoop) -> None:
-        self._agent, self._loop = agent, loop
+    def __init__(
+        self, agent: AgentFacade, loop: asyncio.AbstractEventLoop, request: ApiRequest
+    ) -> None:
+        self._agent, self._loop, self._request = agent, loop, request
         self.config = agent.config
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
@@ -72,13 +77,19 @@ class PluginAgent:
     def elsewhere(self, name: str) -> PluginAgent | None:
         """Return the agent for another datacenter, or None if it is unknown."""
         agent = self._agent.elsewhere(name)
-        return None if agent is None else PluginAgent(agent, self._loop)
+        return None if agent is None else PluginAgent(agent, self._loop, self._request)
 
     async def rights(self) -> Rights:
         """Return the rights of the request's token. Raises `TokenNotFound`."""
         return await run_on(self._agent.rights(), self._loop)
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        if isinstance(query, KvGet):
+            self._request.declare(subjects.of_key(query.key))
+        elif isinstance(query, KvList | KvKeys):
+            self._request.declare(
+                subjects.of_key(query.prefix, is_prefix=isinstance(query, KvList))
+            )
         return await run_on(self._agent.read(query, options), self._loop)
 
     async def write(self, command: Command) -> Any:
@@ -94,7 +105,7 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
         while (part := await run_on(anext(parts, None), loop)) is not None:
             yield part
 
-    agent = cast("AgentFacade", PluginAgent(request.agent, loop))
+    agent = cast("AgentFacade", PluginAgent(request.agent, loop, request))
     return replace(
         request, agent=agent, read_body=read_body, read_parts=read_parts, kept=None, send_early=None
     )

@@ -23,7 +23,7 @@ METHOD_ORDER = ("GET", "POST", "PUT", "DELETE")
 #: Characters that stay unescaped in the path of a Location header, which is escaped already.
 _SAFE_IN_PATH = "$&+,/:;=@~%"
 
-#: Outside of the API, the rest of a path may be the name of a file.
+#: Outside of the API, paths are for browsers, and are redirected to their normal form.
 _API = "/v1/"
 
 
@@ -117,7 +117,7 @@ class Router:
     def route(self, method: str, path: str, raw_path: bytes) -> Match | None:
         """Return the endpoint that answers a request. None: try `redirect`, or else it is a 404."""
         match = self.find(path)
-        if match is None or not (path.startswith(_API) or clean_path(path) == path):
+        if match is None or (not path.startswith(_API) and self.redirect(raw_path)):
             return None
         if method in match.endpoint.handlers:
             return match

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from registry.client import key_path
 from registry.testing.process import AgentProcess, wait_until
 
 PACKAGE = Path(__file__).resolve().parents[2] / "plugins" / "registry-history"
@@ -185,6 +186,20 @@ def test_a_value_too_large_for_a_transaction(server: Server) -> None:
     newest = server.versions("large")[0]
     assert newest["Flags"] == 3
     assert newest["Reason"].startswith(f"rollback to index {then} by ")
+
+
+def test_a_rollback_writes_a_key_that_looks_like_another_endpoint(server: Server) -> None:
+    client, key = server.agent.client, "app/../../agent/service/register"
+    large = b'{"Name": "planted"}'.ljust(393 << 10)
+    client.kv_put(key, large)
+    then = client.kv_list("app/..")[0]["ModifyIndex"]
+    client.kv_put(key, b"small")
+    server.put("after", "1")
+    server.wait_for("after", "1")
+    path = key_path("/v1/history-rollback", key)
+    assert client.put(path, {"to": then, "dry-run": "false"}).json()["Done"]
+    assert client.kv_get(key) == large
+    assert client.get("/v1/agent/services").json() == {}
 
 
 def test_requests_outside_the_history_are_rejected(server: Server) -> None:

@@ -10,6 +10,7 @@ from httpx import AsyncClient, HTTPError, Response
 
 from registry.client import key_path
 from registry.hooks import HttpRoute, PluginContext
+from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
 from registry.http.operations import (
     BYTES,
@@ -112,6 +113,7 @@ def _key(request: ApiRequest) -> bytes:
     dc = request.query.get("dc")
     if dc and dc.lower() != request.agent.datacenter.lower():
         raise HttpError(400, "each datacenter keeps its own history; ask one of its servers")
+    request.declare(subjects.of_key(request.argument, is_prefix=_RECURSE.of(request)))
     return request.argument.encode("utf-8", "surrogateescape")
 
 

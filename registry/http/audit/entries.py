@@ -7,17 +7,21 @@ harmless, because clients put secrets into URLs, on purpose or by mistake.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
+from itertools import islice
 from typing import Any, Final
 
 from registry.http.api import Parameters, encode_json
 from registry.http.operations import valid_text
 from registry.http.routing import Match
+from registry.http.subjects import Subject
 from registry.values.acl import HIDDEN
 
 #: Longest text of a client in a line. Otherwise a few requests could fill the disk.
 TEXT_CHARACTERS_MAX: Final = 2048
+#: Most values of a parameter, and most subjects. The largest stream and transaction have fewer.
+_ITEMS_MAX: Final = 320
 
 #: A shorter token may be an ordinary word. Hiding that word in a key would reveal the token.
 _SEARCHED_TOKEN_LENGTH_MIN: Final = 16
@@ -51,11 +55,18 @@ def shown_endpoint(path: str, match: Match | None) -> str:
 
 
 def shown_parameters(query: Parameters, method: str, match: Match) -> Iterator[tuple[str, str]]:
-    """Yield name and first value of the parameters that the operation declares."""
+    """Yield the parameters that the operation declares. A repeated one is `topic`, `topic[1]` …"""
     for operation in match.endpoint.operations.get(method, ()):
         for parameter in operation.all_parameters():
             if parameter.place == "query" and (name := parameter.name) in query:
-                yield name, HIDDEN if _SECRET_PARAMETER.search(name) else query.get(name)
+                values = [HIDDEN] if _SECRET_PARAMETER.search(name) else query.get_all(name)
+                for number, value in enumerate(islice(dict.fromkeys(values), _ITEMS_MAX)):
+                    yield f"{name}[{number}]" if number else name, value
+
+
+def shown_subjects(subjects: Iterable[Subject]) -> list[str]:
+    """Return the paths; a prefix ends in `*`."""
+    return [path + "*" * is_prefix for path, is_prefix in islice(subjects, _ITEMS_MAX)]
 
 
 def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
@@ -70,10 +81,12 @@ def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
             text = f"{text[:TEXT_CHARACTERS_MAX]}…({len(text)} characters)"
         return valid_text(text)
 
-    return {
-        name: cleaned(value, token) if isinstance(value, dict) else clean(value or "")
-        for name, value in fields.items()
-    }
+    def clean_any(value: Any) -> Any:
+        if isinstance(value, dict):
+            return cleaned(value, token)
+        return list(map(clean, value)) if isinstance(value, list) else clean(value or "")
+
+    return {name: clean_any(value) for name, value in fields.items()}
 
 
 def event_line(kind: str, payload: Mapping[str, Any]) -> bytes:

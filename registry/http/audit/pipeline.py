@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from registry.config.values import AUDIT_STAGES
 from registry.errors import ConfigError, RegistryError, TokenNotFound
 from registry.http.api import (
@@ -19,12 +21,19 @@ from registry.http.api import (
     parse_query,
     text_response,
 )
-from registry.http.audit.entries import cleaned, event_line, shown_endpoint, shown_parameters
+from registry.http.audit.entries import (
+    cleaned,
+    event_line,
+    shown_endpoint,
+    shown_parameters,
+    shown_subjects,
+)
 from registry.http.audit.files import AuditFile
 from registry.http.audit.writer import AuditWriter
 from registry.http.errors import DENIED_HEADER
 from registry.http.pipeline import IncomingRequest, RequestPipeline, sent_token
 from registry.http.routing import Match, clean_path
+from registry.http.subjects import Subjects
 from registry.membership.addresses import format_address
 
 START, COMPLETE = AUDIT_STAGES
@@ -80,18 +89,21 @@ class AuditedPipeline(RequestPipeline):
             hidden = token if auth["accessor_id"] else ""
             return event_line("HTTPEvent", cleaned(event | more | {"stage": stage}, hidden))
 
+        subjects = Subjects(self._blocked)
         outcome: dict[str, Any] = {"status": "", "error": "cancelled; the outcome is unknown"}
         try:
             if START in stages and not await self._deliver(line(START)):
                 response = self._with_head(text_response(NOT_LOGGED, 503))
             else:
-                response = await super().answer(incoming)
+                response = await super().answer(replace(incoming, subjects=subjects))
             outcome = _outcome(response)
             if auth is _UNRESOLVED:
                 auth = event["auth"] = await self._auth(token)
             return response
         finally:
             if COMPLETE in stages:
+                if subjects.declared:
+                    request["subjects"] = shown_subjects(subjects.declared)
                 last = line(COMPLETE, response=outcome)
                 for sink in self._sinks:
                     sink.add(last)

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.errors import Need, PermissionDenied
+from registry.http import subjects
 from registry.http.api import (
     JSON_TYPE,
     TEXT_TYPE,
@@ -204,6 +205,7 @@ async def get(request: ApiRequest) -> ApiResponse:
         return await _list(request, names, _key_text, found=not key)
     reveals = request.agent.config.acl.enabled
     if _RECURSE.of(request):
+        request.declare(subjects.of_key(key, is_prefix=True))
         entries = KvList(prefix=key, reveals=reveals)
         return await _list(request, entries, entry_view)
     if not key:
@@ -285,6 +287,7 @@ async def delete(request: ApiRequest) -> bool:
     """Delete a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
     if _TREE.of(request) and _choice(request, _TREE, CAS):
+        request.declare(subjects.of_key(key, is_prefix=True))
         command: Command = KvDeleteTree(prefix=key)
     elif not key:
         raise _NO_KEY.error()

@@ -111,6 +111,7 @@ async def stream(request: ApiRequest) -> ApiResponse:
     topics = [_topic(text) for text in dict.fromkeys(_TOPIC.of(request))]
     if len(topics) > TOPICS_MAX:
         raise _TOO_MANY.error()
+    request.declare(each for topic in topics for each in topic.kind.subjects_of(topic.name))
     seen = _LAST_ID.of(request) or _SEEN.of(request) or "0"
     index, cluster_id = (0, "") if seen == "now" else _seen(seen)
     follower = _Follower(request, topics, Changed(index, cluster_id, ()))

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, Final, NamedTuple
 
+from registry.http import subjects
 from registry.http.api import encode_json
 from registry.http.endpoints.kv import entry_json, key_json
 from registry.http.endpoints.session import session_view
@@ -46,6 +48,7 @@ class TopicKind(NamedTuple):
     everything: Callable[[str], Query]
     one: Callable[[str], Query]
     show: TopicView
+    subjects_of: Callable[[str], list[subjects.Subject]]
 
 
 def _show_entries(rows: Iterable[Any]) -> Iterator[Item]:
@@ -119,11 +122,13 @@ _show_instances = _lists(lambda row: row.service.name, instance_view)
 
 #: Topics with a name, such as `service:web`.
 NAMED: Final = {
-    "key": TopicKind("key", _key, _key, _show_entries),
-    "prefix": TopicKind("prefix", _keys, _key, _show_entries),
-    "names": TopicKind("prefix", _keys, _key, _show_names),
-    "service": TopicKind("service", _service, _service, _show_instances),
-    "node": TopicKind("node", _node, _node, _show_nodes),
+    "key": TopicKind("key", _key, _key, _show_entries, subjects.of_key),
+    "prefix": TopicKind(
+        "prefix", _keys, _key, _show_entries, partial(subjects.of_key, is_prefix=True)
+    ),
+    "names": TopicKind("prefix", _keys, _key, _show_names, subjects.of_key),
+    "service": TopicKind("service", _service, _service, _show_instances, subjects.of_service),
+    "node": TopicKind("node", _node, _node, _show_nodes, subjects.of_node),
 }
 #: Topics without a name.
 WHOLE: Final = {
@@ -132,23 +137,32 @@ WHOLE: Final = {
         lambda _: SumUpServices(),
         lambda name: SumUpServices(name=name),
         _show_summaries,
+        subjects.of_service,
     ),
-    "nodes": TopicKind("nodes", lambda _: NodeHealth(), _node, _show_nodes),
-    "node-summaries": TopicKind("nodes", lambda _: NodeHealth(), _node, _show_node_summaries),
+    "nodes": TopicKind("nodes", lambda _: NodeHealth(), _node, _show_nodes, subjects.of_node),
+    "node-summaries": TopicKind(
+        "nodes", lambda _: NodeHealth(), _node, _show_node_summaries, subjects.of_node
+    ),
     "checks": TopicKind(
         "checks",
         lambda _: ChecksInState(state=ANY_STATE),
         lambda name: NodeChecks(node=name),
         _lists(lambda row: row.node, check_view),
+        lambda _: subjects.of_paths("/v1/health/state/any"),
     ),
     "sessions": TopicKind(
         "sessions",
         lambda _: SessionList(),
         lambda name: SessionsOfNode(node=name),
         _lists(lambda row: row.node, session_view),
+        lambda _: subjects.of_paths("/v1/session/list"),
     ),
     "locks": TopicKind(
-        "locks", lambda _: HeldLocks(), lambda name: HeldLocks(session=name), _show_locks
+        "locks",
+        lambda _: HeldLocks(),
+        lambda name: HeldLocks(session=name),
+        _show_locks,
+        lambda _: subjects.of_paths("/v1/session/list", "/v1/kv/"),
     ),
 }
 

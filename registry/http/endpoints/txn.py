@@ -9,6 +9,7 @@ import msgspec
 
 from registry.background import Pace, in_background
 from registry.errors import OperationsDenied
+from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
 from registry.http.bodies import decode_json, json_body
 from registry.http.endpoints.kv import (
@@ -185,6 +186,7 @@ async def run(request: ApiRequest) -> ApiResponse:
     body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
     plain = plain_kv_operations(body, limits.kv_max_value_size)
     operations = plain or _operations(request, _decoded(body))
+    request.declare(each for operation in operations for each in _subjects(operation))
     try:
         return await _run(request, operations)
     except OperationsDenied as denial:
@@ -196,6 +198,18 @@ async def run(request: ApiRequest) -> ApiResponse:
             response = await _read_response(ReadResult(index=0, value=outcome))
         response.headers += denial_headers(denial)
         return response
+
+
+def _subjects(operation: TxnOperation) -> list[subjects.Subject]:
+    if isinstance(operation, KvOperation):
+        return subjects.of_key(operation.key, is_prefix=operation.verb.endswith("-tree"))
+    if is_write(operation):
+        verb = "deregister" if operation.verb.startswith("delete") else "register"
+        return subjects.of_paths(f"/v1/catalog/{verb}")
+    if isinstance(operation, CheckOperation):
+        return subjects.of_node(operation.check.node)
+    node = operation.node
+    return subjects.of_node(node if isinstance(node, str) else node.node)
 
 
 async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> ApiResponse:

@@ -13,6 +13,7 @@ from typing import Final, Literal, TypedDict, cast
 
 from registry.agent.local.maintenance import maintenance_check, maintenance_id
 from registry.errors import NotFound
+from registry.http import subjects
 from registry.http.api import ApiRequest, HttpError, Routes
 from registry.http.operations import Parameter, Refusal
 from registry.http.params import DATACENTER, ENABLE, REASON
@@ -71,6 +72,7 @@ async def origins(request: ApiRequest) -> dict[str, OriginObject]:
     with the node's agent unless that was on the same machine, or `catalog`. Services on agents of
     earlier versions are missing. A new service may appear a minute later.
     """
+    request.declare(subjects.of_node(_NODE.of(request)))
     target = await _find_target(request)
     return {
         service.id: {"Source": cast("_Source", source.kind), "Detail": source.detail}
@@ -94,6 +96,14 @@ async def remove(request: ApiRequest) -> RemovedObject:
     An instance leaves the catalog at once, and the agent that it was registered with deregisters
     it. `Note` says if something remains to be done.
     """
+    paths = ["/v1/catalog/deregister"]
+    if named := _SERVICE.of(request):
+        paths.append(f"/v1/agent/service/deregister/{named}")
+    elif _SERVICE.is_in(request):
+        raise HttpError(400, "The service id is empty: leave it out to remove the whole node")
+    else:
+        paths.append(f"/v1/agent/force-leave/{_NODE.of(request)}")
+    request.declare(subjects.of_paths(*paths))
     target = await _find_target(request)
     service_id = target.wanted_service(request)
     if not service_id:
@@ -117,6 +127,9 @@ async def maintenance(request: ApiRequest) -> MaintenanceObject:
     done it yet.
     """
     enabled, reason = bool(ENABLE.of(request)), REASON.text_of(request)
+    named = _SERVICE.of(request)
+    path = f"/v1/agent/service/maintenance/{named}" if named else "/v1/agent/maintenance"
+    request.declare(subjects.of_paths(path))
     target = await _find_target(request)
     service_id = target.wanted_service(request)
     if target.agent is None:

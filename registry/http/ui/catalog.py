@@ -8,6 +8,7 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 
 from registry.background import in_background
+from registry.http import subjects
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -83,6 +84,7 @@ def node_view(found: NodeOverview) -> UiNodeView:
 @routes.get("/v1/internal/ui/nodes", *READ, FILTER)
 async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
     """List the nodes with their services and checks."""
+    request.declare(subjects.of_node(""))
     return await answer(request, NodeHealth(), node_view, UiNodeView)
 
 
@@ -90,6 +92,7 @@ async def nodes(request: ApiRequest) -> ReadResponse[list[UiNodeView]]:
 async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
     """Show a node with its services and checks."""
     query = NodeHealth(node=NODE_NAME.of(request))
+    request.declare(subjects.of_node(query.node))
     meta = await ask(request, query)
     if not meta.value:
         raise HttpError(404, "", tuple(index_headers(meta)))
@@ -99,6 +102,7 @@ async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
 @routes.get("/v1/internal/ui/services", *READ, FILTER, _SUMMARIES)
 async def services(request: ApiRequest) -> ApiResponse:
     """Summarize the services."""
+    request.declare(subjects.of_service(""))
     if not FILTER.is_in(request):
         all_services = SumUpServices()
         meta = await ask(request, all_services, takes_pages=True)
@@ -116,6 +120,7 @@ async def services(request: ApiRequest) -> ApiResponse:
 async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
     """Summarize the services behind a gateway."""
     query = GatewayHealth(gateway=GATEWAY.of(request))
+    request.declare(subjects.of_paths(f"/v1/catalog/gateway-services/{query.gateway}"))
     meta = await ask(request, query, takes_pages=True)
     return read_response(request, query, meta, await _shown(meta, sum_up))
 

@@ -7,6 +7,7 @@ from typing import TypedDict
 
 import msgspec
 
+from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import OPEN, Answer, Parameter
@@ -121,8 +122,15 @@ async def summary(request: ApiRequest) -> TotalsObject:
     usage = (await read(CountUsage(), options)).value
     keys = (await read(KvCount(), options)).value
     changes = (await read(LastChanges(limit=CHANGES_MAX), options)).value
+    if request.subjects is not None:  # the totals stay useful without the blocked names
+        changes = [each for each in changes if request.subjects.allows(_subjects(each))]
     shown = list(map(_shown, changes))
     return TotalsObject.of(usage, keys=keys, has_more_keys=keys == COUNTED_MAX, changes=shown)
+
+
+def _subjects(change: LastChange) -> list[subjects.Subject]:
+    name = change.name.decode("utf-8", "surrogateescape")
+    return subjects.of_object(change.kind, name)
 
 
 def _shown(change: LastChange) -> dict[str, object]:
@@ -149,6 +157,7 @@ async def lock_waits(request: ApiRequest) -> ApiResponse:
     Clients wait for a lock with blocking reads of its key, and holders notice its loss in the same
     way. Keys that no request waits for are left out.
     """
+    request.declare(subjects.of_paths("/v1/session/list", "/v1/kv/"))
     found = await request.agent.read(LockWaits(session=_SESSION.of(request)), request.options)
     return json_response(
         [{"Key": msgspec.Raw(key_json(key)), "Count": count} for key, count in found.value]
@@ -163,6 +172,7 @@ async def overview(request: ApiRequest) -> OverviewObject:
     as the leader remembers. `WaitsForRestart`: settings that have changed in this agent's
     configuration files since it started, and that need a restart.
     """
+    request.declare(subjects.of_paths("/v1/health/state/any"))
     query = FlappingChecks(now_ms=time.time_ns() // 1_000_000)
     found = await request.agent.read(query, request.options)
     agent = request.agent
@@ -180,6 +190,7 @@ async def cluster(request: ApiRequest) -> ClusterObject:
     `AppliedIndex` the last one in its state, and `LagEntries` the number of committed entries that
     it lacks. `LastContactMs` is how long its response is overdue, -1 if there was none.
     """
+    request.declare(subjects.of_paths("/v1/operator/autopilot/state"))
     report = await request.agent.backend.ask(AutopilotCall())
     leader = next((server.id for server in report.servers if server.leader), "")
     return ClusterObject(leader, report.term, [_server(each, report) for each in report.servers])

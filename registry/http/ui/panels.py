@@ -18,6 +18,7 @@ from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import RegistryError
 from registry.hooks import PanelRequest
+from registry.http import subjects
 from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError, Routes
 from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
 from registry.http.ui import panel_frame, panel_page
@@ -86,7 +87,10 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: GuardedPanel) 
     if panel.page != "overview" and not subject:
         raise HttpError(400, f"this panel needs the name of a {panel.page} in ?subject=")
     query.pop("token", None)
-    rights = await Guard(*panel.needs).validate(replace(request, argument=subject))
+    guard = Guard(*panel.needs)
+    shown_objects = subjects.of_right(guard, subject)  # a panel cannot declare single objects
+    request.declare(each._replace(is_prefix=guard.name == EACH) for each in shown_objects)
+    rights = await guard.validate(replace(request, argument=subject))
     try:
         html = await panel.draw(PanelRequest(subject=subject, query=query, rights=rights))
     except RegistryError as problem:

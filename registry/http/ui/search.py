@@ -6,6 +6,7 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 
+from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import Parameter, Parsed, Refusal, one_of
@@ -59,6 +60,7 @@ async def search(request: ApiRequest) -> ReadResponse[FoundObject]:
     place = _IN.of(request) or "all"
     if place not in PLACES:
         raise _BAD_PLACE.error()
+    request.declare(subjects.of_key(_PREFIX.bytes_of(request), is_prefix=place != "names"))
     query = KvSearch(
         text=_TEXT.of(request),
         prefix=_PREFIX.bytes_of(request),

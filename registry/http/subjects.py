@@ -1,0 +1,96 @@
+"""What a request reads or changes, for `block_endpoints` and the audit log.
+
+A stream, a transaction, the web UI and plugins reach the same data as the plain endpoints. Such an
+operation declares its *subjects*: the paths of the plain endpoints for that data. It is blocked if
+one of them is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
+
+from registry.http.operations import ARGUMENT, EACH, Guard, HttpError
+
+BLOCKED: Final = "Endpoint is blocked by agent configuration"
+
+_KEYS: Final = "/v1/kv/"
+
+
+class Subject(NamedTuple):
+    """A decoded path. With `is_prefix`, also all paths that start with it."""
+
+    path: str
+    is_prefix: bool = False
+
+
+def of_key(name: str | bytes, *, is_prefix: bool = False) -> list[Subject]:
+    """Return the subjects of a key, or of all values with a prefix.
+
+    A list of names is no prefix: otherwise one blocked folder would make all others unreachable.
+    """
+    text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+    return [Subject(_KEYS + text, is_prefix)]
+
+
+def of_service(name: str) -> list[Subject]:
+    """Return the subjects of a service, or of all services if `name` is ""."""
+    found = of_paths(f"/v1/catalog/service/{name}", f"/v1/health/service/{name}")
+    return found if name else [*found, Subject("/v1/catalog/services")]
+
+
+def of_node(name: str) -> list[Subject]:
+    """Return the subjects of a node with its services and checks, or of all if `name` is ""."""
+    found = of_paths(f"/v1/catalog/node/{name}", f"/v1/health/node/{name}")
+    return found if name else [*found, Subject("/v1/catalog/nodes")]
+
+
+def of_paths(*paths: str) -> list[Subject]:
+    return list(map(Subject, paths))
+
+
+def of_right(guard: Guard, argument: str) -> list[Subject]:
+    """Return the subjects that follow from the right that a plugin's route or panel needs."""
+    return of_object(guard.resource, {ARGUMENT: argument, EACH: ""}.get(guard.name, guard.name))
+
+
+def of_object(kind: str, name: str) -> list[Subject]:
+    """Return the subjects of a key, a service or a node. Other kinds have none."""
+    kinds: dict[str, Callable[[str], list[Subject]]] = {
+        "key": of_key,
+        "service": of_service,
+        "node": of_node,
+    }
+    return kinds[kind](name) if kind in kinds else []
+
+
+class Subjects:
+    """The subjects that one request has declared, and the prefixes of `block_endpoints`."""
+
+    def __init__(self, blocked: Iterable[str] = ()) -> None:
+        self._blocked = tuple(map(_comparable, blocked))
+        self.declared: dict[Subject, None] = {}
+
+    def declare(self, subjects: Iterable[Subject]) -> None:
+        """Record subjects before they are read or changed. Raise `HttpError` 403 if blocked."""
+        given = dict.fromkeys(subjects)
+        self.declared.update(given)
+        self.validate(given)
+
+    def validate(self, subjects: Iterable[Subject]) -> None:
+        if not self.allows(subjects):
+            raise HttpError(403, BLOCKED)
+
+    def allows(self, subjects: Iterable[Subject]) -> bool:
+        return not (self._blocked and any(map(self._is_blocked, subjects)))
+
+    def _is_blocked(self, subject: Subject) -> bool:
+        path = _comparable(subject.path)
+        return path.startswith(self._blocked) or (
+            subject.is_prefix and any(each.startswith(path) for each in self._blocked)
+        )
+
+
+def _comparable(path: str) -> str:
+    """The catalog ignores the case of names, and so do ids in hex. Keys do not."""
+    return path if path.startswith(_KEYS) else path.lower()

@@ -1,0 +1,127 @@
+"""`block_endpoints` and the audit log follow the data that a request reaches, by whichever way."""
+
+from __future__ import annotations
+
+import importlib
+import json
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.client import Client
+from registry.http.endpoints.stream_topics import NAMED, WHOLE
+from registry.http.subjects import BLOCKED
+from registry.testing.agent_thread import agent_thread
+from registry.testing.process import wait_until
+
+PLUGINS = Path(__file__).parents[2] / "plugins"
+
+
+@contextmanager
+def agent_with(**config: Any) -> Iterator[Client]:
+    with pytest.MonkeyPatch.context() as patch:
+        plugins = {}
+        for name in ("history", "appconfig"):
+            patch.syspath_prepend(PLUGINS / f"registry-{name}")
+            plugins[name] = importlib.import_module(f"registry_{name}")
+        with agent_thread(plugins, config=config) as agent:
+            wait_until(lambda: bool(agent.client.get("/v1/status/leader").json()), "a leader")
+            yield agent.client
+
+
+def is_blocked(client: Client, request: str | dict[str, Any]) -> bool:
+    """Send "METHOD TARGET" as it is, or a transaction of one operation. Follows a redirect."""
+    body = None if isinstance(request, str) else json.dumps([request])
+    method, target = request.split() if isinstance(request, str) else ("PUT", "/v1/txn")
+    with closing(HTTPConnection(client.url.removeprefix("http://"), timeout=30)) as connection:
+        connection.request(method, target, body)
+        response = connection.getresponse()
+        if place := response.getheader("Location"):
+            return is_blocked(client, f"{method} {place}")
+        return response.status == 403 and response.read().decode() == BLOCKED
+
+
+def kv(verb: str, key: str) -> dict[str, Any]:
+    return {"KV": {"Verb": verb, "Key": key}}
+
+
+PARTS = ["/v1/kv/config/pay/", "/v1/kv/a%20b", "/v1/health/service/pay", "/v1/catalog/register"]
+TO_BLOCKED_PARTS = [
+    "GET /v1/kv/config/pay/x",
+    "GET /v1/%6bv/config%2Fpay/x",
+    "GET /v1//kv/config/pay/x",
+    "GET /v1/kv//config//pay/x",
+    "GET /v1/kv/a%20b",
+    "GET /v1/kv/config/?recurse",
+    "DELETE /v1/kv/con?recurse",
+    "GET /v1/stream?topic=services&topic=key:config/pay/x",
+    "GET /v1/stream?topic=prefix:",
+    "GET /v1/stream?topic=names:config/pay/",
+    "GET /v1/internal/ui/search?text=x",
+    "GET /v1/history/config/pay/x",
+    "GET /v1/history-diff/config?recurse&from=1",
+    "PUT /v1/history-rollback/config/pay/x?to=1",
+    "GET /ui/panels/history/latest",
+    "GET /ui/panels/history/key?subject=config/pay/x",
+    "GET /v1/appconfig/pay",
+    "GET /v1/health/service/PAY",
+    "GET /v1/stream?topic=service:Pay",
+    kv("get", "config/pay/x"),
+    kv("set", "config/pay/x"),
+    kv("get-tree", "c"),
+    kv("delete-tree", ""),
+    {"Node": {"Verb": "set", "Node": {"Node": "n", "Address": "10.0.0.1"}}},
+]
+BESIDE_BLOCKED_PARTS = [
+    "GET /v1/kv/config/PAY/x",
+    "GET /v1/kv/config/?keys",
+    "GET /v1/kv/config/web/?recurse",
+    "GET /v1/stream?topic=prefix:config/web/&topic=names:&topic=service:web",
+    "GET /v1/internal/ui/search?text=x&prefix=config/web/",
+    "GET /v1/history/config/web/x",
+    "GET /v1/appconfig/web",
+    kv("set", "config/web/x"),
+]
+
+
+def test_a_blocked_part_is_blocked_on_every_way_and_nothing_else_is() -> None:
+    with agent_with(http_config={"block_endpoints": PARTS}) as client:
+        assert [each for each in TO_BLOCKED_PARTS if not is_blocked(client, each)] == []
+        assert [each for each in BESIDE_BLOCKED_PARTS if is_blocked(client, each)] == []
+
+
+def test_each_endpoint_of_the_ui_and_each_topic_declares_its_subjects() -> None:
+    families = [f"/v1/{name}" for name in ("kv", "catalog", "health", "session", "operator")]
+    with agent_with(http_config={"block_endpoints": [*families, "/v1/agent/s"]}) as client:
+        requests = [f"GET /v1/stream?topic={each}" for each in (*WHOLE, *(f"{n}:x" for n in NAMED))]
+        for path, methods in client.get("/v1/openapi.json").json()["paths"].items():
+            if path.startswith("/v1/internal/ui/"):
+                query = "node=x&service=x&session=x&enable=true"
+                requests += [f"{method.upper()} {path}?{query}" for method in methods]
+        opened = [each.partition("?")[0] for each in requests if not is_blocked(client, each)]
+        without_names = ("panels", "start", "summary", "times")
+        assert sorted(opened) == [f"GET /v1/internal/ui/{name}" for name in without_names]
+        client.put("/v1/agent/check/register", json_body={"Name": "changes the node", "TTL": "1h"})
+        assert client.get("/v1/internal/ui/summary").json()["Changes"] == []
+
+
+def test_the_audit_log_names_everything_that_a_request_reaches(tmp_path: Path) -> None:
+    path = tmp_path / "audit.json"
+    audit = {
+        "enabled": True,
+        "sink": {"main": {"path": str(path)}},
+        "filter": {"quiet": {"endpoints": ["/v1/catalog/*"]}},
+    }
+    with agent_with(audit=audit) as client:
+        is_blocked(client, "GET /v1/stream?topic=key:a&topic=prefix:b/")
+        is_blocked(client, kv("get", "c"))
+        is_blocked(client, "PUT /v1/kv/../catalog/d")
+    lines = [json.loads(line)["payload"] for line in path.read_text().splitlines()]
+    stream, txn, dots = [each["request"] for each in lines if "response" in each]
+    assert stream["query_params"] == {"topic": "key:a", "topic[1]": "prefix:b/"}
+    assert (stream["subjects"], txn["subjects"]) == (["/v1/kv/a", "/v1/kv/b/*"], ["/v1/kv/c"])
+    assert dots["endpoint"] == "/v1/kv/../catalog/d"
