@@ -11,7 +11,7 @@ most specific rule that has this attribute.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from registry.acl.rules import UNNAMED, AclRule
@@ -118,6 +118,21 @@ class Rights:
     def reads_all(self, resource: str) -> bool:
         """Like `allows_all`, for a caller that cannot filter: it needs read on every name."""
         return self.allows_all(resource, "read")
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        """Whether reading is denied for some name with this prefix."""
+        return not self.observes and not all(self._readable_below(resource, prefix))
+
+    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+        """Whether reading is denied for each name with this prefix."""
+        return not self.observes and not any(self._readable_below(resource, prefix))
+
+    def _readable_below(self, resource: str, prefix: bytes) -> Iterator[bool]:
+        """The decision for names without a rule below the prefix, then that of each such rule."""
+        yield self._decide(resource, prefix + b"\0", "read")[0]
+        for rule in self._tables.get(resource, _NO_RULES).rules:
+            if rule.name.encode().startswith(prefix):
+                yield rule.access != "deny"
 
     def validate(self, resource: str, name: str | bytes, access: str) -> None:
         """Raise `PermissionDenied` unless the access is allowed."""

@@ -15,6 +15,7 @@ from itertools import islice
 
 import msgspec
 
+from registry.acl.filtering import Filtered, is_anonymous
 from registry.agent.facade import AgentFacade, Backend
 from registry.errors import RegistryError
 from registry.server.rpc.calls import FailoverCall
@@ -55,12 +56,16 @@ async def execute(agent: AgentFacade, query: ExecuteQuery, options: ReadOptions)
         try:
             if definition.token == HIDDEN_TOKEN:
                 call = FailoverCall(query=query, datacenter=datacenter, mode=options.mode)
-                meta = msgspec.structs.replace(ran.meta, value=await agent.backend.ask(call))
+                found = await agent.backend.ask(call)
+                is_told = found.is_filtered and not is_anonymous(agent.token)
+                filtered = Filtered.YES if is_told else Filtered.NO
+                meta = msgspec.structs.replace(ran.meta, value=found, filtered=filtered)
             else:
                 meta = await backend.read(
                     there, msgspec.structs.replace(options, datacenter=datacenter)
                 )
-            ran = QueryResult(meta, datacenter)
+            filtered = max(ran.meta.filtered, meta.filtered)
+            ran = QueryResult(msgspec.structs.replace(meta, filtered=filtered), datacenter)
         except RegistryError as problem:
             logger.warning(
                 "prepared query: no answer from failover datacenter:"

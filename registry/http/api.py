@@ -26,10 +26,13 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from registry.acl.filtering import Filtered, FilteringRights, is_anonymous
 from registry.agent.access.revocation import while_rights_last
 from registry.agent.facade import AgentFacade
 from registry.hooks import Identity
 from registry.http.operations import (
+    FILTERED_HEADER,
+    MAYBE_FILTERED_HEADER,
     Answer,
     Body,
     Guard,
@@ -54,6 +57,12 @@ TEXT_TYPE = "text/plain; charset=utf-8"
 HTML_TYPE = "text/html; charset=utf-8"
 
 LAST_CONTACT = "X-Consul-Lastcontact"
+
+FILTER_HEADERS: Mapping[Filtered, tuple[tuple[str, str], ...]] = {
+    Filtered.NO: (),
+    Filtered.MAYBE: ((MAYBE_FILTERED_HEADER, "true"),),
+    Filtered.YES: ((FILTERED_HEADER, "true"),),
+}
 
 encode_json = msgspec.json.Encoder().encode
 
@@ -257,12 +266,22 @@ def empty_response(status: int = 200, meta: ReadResult | None = None) -> ApiResp
 
 
 def index_headers(meta: ReadResult) -> list[tuple[str, str]]:
-    """Return `X-Consul-Index` (never 0), `X-Consul-KnownLeader` and `X-Consul-LastContact` (ms)."""
+    """Return `X-Consul-Index` (never 0), the leader's state and contact, and the ACL filter."""
     return [
         ("X-Consul-Index", str(meta.index or 1)),
         ("X-Consul-Knownleader", "true" if meta.known_leader else "false"),
         (LAST_CONTACT, str(meta.last_contact_ms)),
+        *FILTER_HEADERS[meta.filtered],
     ]
+
+
+def filter_headers(
+    request: ApiRequest, rights: FilteringRights, *resources: str
+) -> tuple[tuple[str, str], ...]:
+    """Return the headers of a list that the agent has filtered by the rules of these resources."""
+    if is_anonymous(request.token):
+        return FILTER_HEADERS[Filtered.MAYBE] if any(map(rights.hides_some, resources)) else ()
+    return FILTER_HEADERS[Filtered.YES] if rights.has_hidden else ()
 
 
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]

@@ -45,7 +45,7 @@ STATUS_LINES = {
 def encode_head(response: ApiResponse) -> bytes:
     """Return the status line and the headers with `Content-Length`, without the empty line."""
     head = STATUS_LINES[response.status] + b"".join(starmap(_header_line, response.headers))
-    if response.stream is not None or response.status == 304:  # 304 stands for an omitted body
+    if response.stream is not None or response.status in (204, 304):  # RFC 9110, section 8.6
         return head + b"\r\n"
     size = sum(map(len, response.pieces)) if response.pieces else len(response.body)
     return b"%b\r\nContent-Length: %d\r\n" % (head, size)

@@ -22,6 +22,8 @@ from msgspec import UnsetType
 from registry import COMPATIBLE_VERSION
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Handler, Routes
 from registry.http.operations import (
+    FILTERED_HEADER,
+    MAYBE_FILTERED_HEADER,
     NOTHING,
     TEXT_MEDIA,
     Answer,
@@ -55,6 +57,11 @@ _HEADERS: Final[Mapping[str, tuple[str, Mapping[str, Any]]]] = {
     "X-Consul-LastContact": (
         "Milliseconds since the last contact with the leader.",
         {"type": "integer"},
+    ),
+    FILTERED_HEADER: ("Only if the token's rules hide a part of the answer.", {"enum": ["true"]}),
+    MAYBE_FILTERED_HEADER: (
+        "Only without a token: the anonymous rules do not cover all that the request asks for.",
+        {"enum": ["true"]},
     ),
     "X-Consul-ContentHash": ("For the next request's `hash`.", {"type": "string"}),
     "X-Consul-Reason": ("The health that the status code stands for.", {"type": "string"}),

@@ -48,7 +48,16 @@ BYTES: Final[Schema] = {"type": "string", "format": "binary"}
 NOTHING: Final = None
 
 #: Response headers of reads. `X-Consul-Index` is the value for the next request's `index`.
-INDEX_HEADERS: Final = ("X-Consul-Index", "X-Consul-KnownLeader", "X-Consul-LastContact")
+FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
+MAYBE_FILTERED_HEADER: Final = "X-Registry-Results-May-Be-Filtered"
+#: A response has at most one of these headers.
+ACL_HEADERS: Final = (FILTERED_HEADER, MAYBE_FILTERED_HEADER)
+INDEX_HEADERS: Final = (
+    "X-Consul-Index",
+    "X-Consul-KnownLeader",
+    "X-Consul-LastContact",
+    *ACL_HEADERS,
+)
 
 _FLAG_VALUES: Final = {
     **dict.fromkeys(("1", "t", "true", "yes", "on"), True),

@@ -167,6 +167,10 @@ ENABLE: Final = Parsed(
     missing=Refusal(400, "Missing value for enable"),
     invalid=Refusal(400, 'Invalid value for enable: "…"'),
 )
+DRY_RUN: Final = QueryFlag(
+    "dry-run", "Write nothing. Answer 204 if the write would succeed, else with its error."
+)
+WOULD_WRITE: Final = Answer(about="With `dry-run`: the write would succeed", status=204)
 REASON: Final = Parsed(
     "reason",
     "The reason for the change, passed to plugins that follow changes.",

@@ -274,7 +274,10 @@ class RequestPipeline:
         if self._extra_headers:
             given = {name.lower() for name, _ in headers}
             headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
-        if response.status == 304:  # a client would take a plugin's body for the next response
+        if response.status in (
+            204,
+            304,
+        ):  # a client would take a plugin's body for the next response
             response.body, response.pieces, response.stream = b"", None, None
         response.head = encode_head(response)
         return response

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
 from registry.http.caching import AnswerCache, CacheControl
-from registry.http.errors import to_error
+from registry.http.errors import accepted, to_error
 from registry.http.operations import Operation, Parameter
 from registry.http.params import (
     ABSENT,
@@ -30,6 +30,7 @@ from registry.http.params import (
     CONFLICTING_MODES,
     CONSISTENT,
     DATACENTER,
+    DRY_RUN,
     INDEX,
     KNOWN_DATACENTER,
     LEADER,
@@ -42,7 +43,7 @@ from registry.http.params import (
     STALE,
     WAIT,
 )
-from registry.state.base import Command, ReadOptions, Refused, WriteOrigin
+from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 
 #: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
 #: do not all return at the same time.
@@ -219,6 +220,16 @@ async def write(request: ApiRequest, command: Command) -> Any:
     if isinstance(result, Refused):
         raise to_error(result)
     return result
+
+
+async def write_or_try(request: ApiRequest, command: Command) -> Any:
+    """Like `write`, with the origin. With `?dry-run`, return None if the write would succeed."""
+    command = with_origin(request, command)
+    if not DRY_RUN.of(request):
+        return await write(request, command)
+    origin = replace(command.origin or WriteOrigin(), is_dry_run=True)
+    result = await request.agent.write(replace(command, origin=origin))
+    return None if result == WOULD_SUCCEED else accepted(result)
 
 
 @asynccontextmanager

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from registry.acl.filtering import Filtered
 from registry.errors import NoPath, NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
@@ -158,8 +159,9 @@ async def fail_over(server: Server, call: calls.FailoverCall) -> Execution:
         raise PermissionDenied
     run = RunQuery(query=without_token(query), connect=call.query.connect)
     options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
-    found: Execution = (await there.read(run, options, query.token)).value
-    return found
+    result = await there.read(run, options, query.token)
+    found: Execution = result.value
+    return msgspec.structs.replace(found, is_filtered=result.filtered is Filtered.YES)
 
 
 async def bootstrap_acl(server: Server, call: calls.AclBootstrapCall) -> Token:

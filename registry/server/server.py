@@ -62,14 +62,22 @@ from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import AclCommand, acl_index
-from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
+from registry.state.base import (
+    WOULD_SUCCEED,
+    Command,
+    Query,
+    ReadOptions,
+    ReadResult,
+    Refused,
+    Transaction,
+)
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
 from registry.state.level import RaiseLevel
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
-from registry.state.txn import Txn, carries_secret
+from registry.state.txn import Txn, TxnOutcome, carries_secret
 from registry.tasks import task_group
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
@@ -336,6 +344,8 @@ class Server:
         not all servers know. In both cases nothing was proposed.
         """
         kind = type(command)
+        if command.origin is not None and command.origin.is_dry_run:
+            return self._dry_run(command)
         if kind.level > 1 or kind in _PREPARED_COMMANDS:
             prepared = await self._prepared(command)
             if isinstance(prepared, Refused):
@@ -352,6 +362,21 @@ class Server:
         if type(command) is GiveOrder:
             self.on_order(command.node)
         return result
+
+    def _dry_run(self, command: Command) -> Any:
+        """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
+        if not self.driver.is_leader:
+            raise NotLeader(self.driver.leader_id)
+        if type(command) not in (KvSet, Txn):
+            return Refused("only plain writes and transactions have a dry run", "bad-request")
+        command = command.stamped(time.time_ns() // 1_000_000)
+        encode_command(command)  # raises `OutOfRange`
+        machine = self.machine
+        result = command.apply(Transaction(machine.reader, machine.index + 1, command.now_ms))
+        is_refused = isinstance(result, Refused) or (
+            isinstance(result, TxnOutcome) and result.errors
+        )
+        return result if is_refused else WOULD_SUCCEED
 
     async def _prepared(self, command: Command) -> Command | Refused:
         """Do the work that some commands need before they are proposed."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 import msgspec
 
+from registry.acl.filtering import Filtered
 from registry.acl.rights import Rights
 from registry.state.access import validate_declared
 from registry.state.overlay import Overlay
@@ -111,13 +112,14 @@ SEGMENTS_LEVEL: Final = 5
 
 
 class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The sender of a write. Only change sinks use it: no command depends on it."""
+    """The sender of a write. No command in the log depends on it."""
 
     client: str = ""  # the IP address of the HTTP client
     reason: str = ""  # the reason that the client gave
     identity: str = ""  # the client's name, if an auth method identified it
     roles: tuple[str, ...] = ()
     accessor: str = ""  # of the token; the leader sets it, whatever the sender has put here
+    is_dry_run: bool = False  # the leader checks the command and returns `WOULD_SUCCEED`
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
@@ -174,6 +176,10 @@ class Refused(msgspec.Struct, frozen=True, tag=True):
 
     reason: str
     kind: str = "invalid"
+
+
+#: The result of a dry run that nothing has refused.
+WOULD_SUCCEED: Final = Refused("", "dry-run")
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
@@ -296,3 +302,4 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
     known_leader: bool = True
     last_contact_ms: int = 0
     mode: str = "default"  # the consistency mode that was used
+    filtered: Filtered = Filtered.NO

@@ -112,7 +112,7 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
         for key, raw in rows_under(reader, ENTRIES, self.prefix):
             highest = max(highest, _decode_entry_index(raw).modify_index)
             name = self._cut(key)
-            if name != last and (reads_all or rights.allows("key", key, "read")):
+            if (reads_all or rights.allows("key", key, "read")) and name != last:
                 yield name
                 last = name
         return _shown_index(reader, self.prefix, highest, reads_all or last is not None)

@@ -399,6 +399,7 @@ class Execution(msgspec.Struct, frozen=True):
 
     query: PreparedQuery
     instances: list[InstanceHealth]
+    is_filtered: bool = False  # only in the answer to a `FailoverCall`, which has no `ReadResult`
 
 
 def _visible_execution(self: Query, rights: Rights, value: Execution) -> Execution:

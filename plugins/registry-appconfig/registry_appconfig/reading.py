@@ -141,6 +141,7 @@ class _Interpretation:
             value=None,
             known_leader=all(each.known_leader for each in results),
             last_contact_ms=max(each.last_contact_ms for each in results),
+            filtered=max(each.filtered for each in results),
         )
         return Snapshot(self._values, self._stored, self._problem, tuple(self._queries), meta)
 

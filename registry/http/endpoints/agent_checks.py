@@ -6,9 +6,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from registry.acl.filtering import FilteringRights
+from registry.agent.access.local_rights import LocalRights
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
-from registry.http.api import ApiRequest, Routes
+from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.endpoints.agent_services import (
     NO_SCRIPTS,
@@ -20,7 +22,9 @@ from registry.http.endpoints.agent_services import (
     sync_token,
 )
 from registry.http.operations import (
+    ACL_HEADERS,
     TEXT,
+    Answer,
     Parameter,
     Refusal,
     argument,
@@ -49,14 +53,19 @@ _REPORT_SCHEMA = {
 }
 
 
-@routes.get("/v1/agent/checks", FILTER, READ_EACH)
-async def checks(request: ApiRequest) -> dict[str, CheckView]:
+@routes.get(
+    "/v1/agent/checks", FILTER, Answer(dict[str, CheckView], headers=ACL_HEADERS), READ_EACH
+)
+async def checks(request: ApiRequest) -> ApiResponse:
     """Return the checks of this agent by id."""
-    local, rights = request.agent.local, await local_rights(request)
+    local, rights = request.agent.local, FilteringRights(await request.agent.rights())
     found = (local.checks[key] for key in sorted(local.checks))
-    views = [agent_check_view(check, local.node_name) for check in found if rights.shows(check)]
+    readable = filter(LocalRights(local, rights).shows, found)
+    views = [agent_check_view(check, local.node_name) for check in readable]
     fits = await filter_of(request, CheckView)
-    return {view.check_id: view for view in apply_filter(fits, views)}
+    response = json_response({view.check_id: view for view in apply_filter(fits, views)})
+    response.headers += filter_headers(request, rights, "node", "service")
+    return response
 
 
 @routes.put(

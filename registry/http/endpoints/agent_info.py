@@ -17,6 +17,7 @@ from typing import Any, TypedDict
 import msgspec
 
 from registry import COMPATIBLE_VERSION
+from registry.acl.filtering import FilteringRights
 from registry.agent.access.tokens import KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
@@ -25,10 +26,19 @@ from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import ConfigError, NotFound, RegistryError
 from registry.http.acl.common import DISABLED
-from registry.http.api import TEXT_TYPE, ApiRequest, ApiResponse, HttpError, Routes, json_response
+from registry.http.api import (
+    TEXT_TYPE,
+    ApiRequest,
+    ApiResponse,
+    HttpError,
+    Routes,
+    filter_headers,
+    json_response,
+)
 from registry.http.bodies import json_body
 from registry.http.endpoints.coordinate import CoordinateView, point_view
 from registry.http.operations import (
+    ACL_HEADERS,
     EACH,
     OPEN,
     OWN_NODE,
@@ -240,22 +250,24 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
     _LIST_WAN,
     _SEGMENT,
     FILTER,
-    Answer(list[MemberObject] | None),
+    Answer(list[MemberObject] | None, headers=ACL_HEADERS),
     _NO_SEGMENTS,
     _WAN_SEGMENT,
     Guard("node", EACH, "read"),
 )
-async def members(request: ApiRequest) -> list[Member] | None:
+async def members(request: ApiRequest) -> ApiResponse:
     """List the members of the gossip pool."""
     wan = _LIST_WAN.of(request)
     if _SEGMENT.of(request) not in ("", "_all"):
         raise (_WAN_SEGMENT if wan else _NO_SEGMENTS).error()
     fits = await filter_of(request, MemberObject)
-    rights = await request.agent.rights()
+    rights = FilteringRights(await request.agent.rights())
     found = request.agent.membership.members(wan=wan)
     shown = [member for member in found if rights.allows("node", _node_of(member, wan), "read")]
     # Null if the agent is not in this pool. The form must not show what a filter would match.
-    return apply_filter(fits, shown) or ([] if found and not shown else None)
+    response = json_response(apply_filter(fits, shown) or ([] if found and not shown else None))
+    response.headers += filter_headers(request, rights, "node")
+    return response
 
 
 def _node_of(member: Member, wan: bool) -> str:

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from registry.acl.filtering import FilteringRights
 from registry.agent.access.local_rights import LocalRights
 from registry.agent.access.revocation import until_rights_change
 from registry.agent.local.maintenance import is_maintenance_id
@@ -28,9 +29,10 @@ from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
 from registry.config.definitions import ServiceDefinition
 from registry.errors import ConfigError
-from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import (
+    ACL_HEADERS,
     ARGUMENT,
     EACH,
     JSON_MEDIA,
@@ -191,14 +193,21 @@ def sync_token(request: ApiRequest) -> str:
 # Reading
 
 
-@routes.get("/v1/agent/services", FILTER, READ_EACH)
-async def services(request: ApiRequest) -> dict[str, AgentServiceView]:
+@routes.get(
+    "/v1/agent/services",
+    FILTER,
+    Answer(dict[str, AgentServiceView], headers=ACL_HEADERS),
+    READ_EACH,
+)
+async def services(request: ApiRequest) -> ApiResponse:
     """Return the services of this agent by id."""
-    rights, found = await request.agent.rights(), request.agent.local.services
+    rights, found = FilteringRights(await request.agent.rights()), request.agent.local.services
     views = [agent_service_view(found[service_id]) for service_id in sorted(found)]
     views = [view for view in views if rights.allows("service", view.service, "read")]
     fits = await filter_of(request, NodeServiceView)
-    return {view.id: view for view in apply_filter(fits, views)}
+    response = json_response({view.id: view for view in apply_filter(fits, views)})
+    response.headers += filter_headers(request, rights, "service")
+    return response
 
 
 @routes.get(
@@ -249,16 +258,18 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     service_id = request.argument
     if not service_id:
         raise _NO_ID.error()
-    local, rights = request.agent.local, await local_rights(request)
+    local, rights = request.agent.local, FilteringRights(await request.agent.rights())
     found = local.services.get(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
         if _wants_text(request):  # Consul sends this text as JSON
             return _with_reason(json_response(reason, status=404), reason)
         return _health_response(request, reason, ServiceHealthView(CRITICAL, None, None))
-    rights.validate_service(service_id, "read")
-    health = service_health(local, found, rights)
-    return _health_response(request, health.aggregated_status, health)
+    LocalRights(local, rights).validate_service(service_id, "read")
+    health = service_health(local, found, LocalRights(local, rights))
+    response = _health_response(request, health.aggregated_status, health)
+    response.headers += filter_headers(request, rights, "node")
+    return response
 
 
 @routes.get(
@@ -274,13 +285,15 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
     name = request.argument
     if not name:
         raise _NO_NAME.error()
-    local, rights = request.agent.local, await local_rights(request)
+    local, rights = request.agent.local, FilteringRights(await request.agent.rights())
     found = [each for each in local.services.values() if each.definition.name == name]
     if not found:
         return _health_response(request, f"ServiceName {name} Not Found", [])
     found.sort(key=lambda each: each.definition.id)
-    healths = [service_health(local, each, rights) for each in found]
-    return _health_response(request, worst(each.aggregated_status for each in healths), healths)
+    healths = [service_health(local, each, LocalRights(local, rights)) for each in found]
+    response = _health_response(request, worst(each.aggregated_status for each in healths), healths)
+    response.headers += filter_headers(request, rights, "node")
+    return response
 
 
 def service_health(

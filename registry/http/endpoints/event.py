@@ -6,12 +6,21 @@ import time
 
 import msgspec
 
+from registry.acl.filtering import FilteringRights
 from registry.agent.access.revocation import until_rights_change
 from registry.agent.gossip.events import AgentEvent
 from registry.errors import TooLarge
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, json_response
+from registry.http.api import (
+    ApiRequest,
+    ApiResponse,
+    HttpError,
+    Routes,
+    filter_headers,
+    json_response,
+)
 from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.operations import (
+    ACL_HEADERS,
     ARGUMENT,
     BYTES,
     BYTES_MEDIA,
@@ -89,7 +98,7 @@ async def fire(request: ApiRequest) -> EventObject:
     "/v1/event/list",
     *BLOCKING,
     _NAME,
-    Answer(list[EventObject], headers=("X-Consul-Index",)),
+    Answer(list[EventObject], headers=("X-Consul-Index", *ACL_HEADERS)),
     Guard("event", EACH, "read"),
 )
 async def list_events(request: ApiRequest) -> ApiResponse:
@@ -98,13 +107,17 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     deadline = time.monotonic() + request.options.wait_ms / 1000
     while True:
         rights = await request.agent.rights()
-        found = [each for each in events.list(name) if rights.allows("event", each.name, "read")]
+        shown = FilteringRights(rights)
+        if name:  # the header must not tell whether an event with a hidden name exists
+            shown.allows("event", name, "read")
+        found = [each for each in events.list(name) if shown.allows("event", each.name, "read")]
         index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
         # Block while the index *equals* the given one: event indexes have no order.
         if index != request.options.min_index or left <= 0:
             response = json_response([event.to_api() for event in found])
             response.headers.append(("X-Consul-Index", str(index)))
+            response.headers += filter_headers(request, shown, "event")
             return response
         async with until_rights_change(request.agent, rights):
             await events.wait(left)

@@ -44,10 +44,10 @@ from registry.http.operations import (
     indexed,
     rejections,
 )
-from registry.http.params import CAS, READ, REASON, WRITTEN, uint_parameter
+from registry.http.params import CAS, DRY_RUN, READ, REASON, WOULD_WRITE, WRITTEN, uint_parameter
 from registry.http.routing import location, redirection
 from registry.http.shapes.views import View
-from registry.http.targets import with_origin, write
+from registry.http.targets import with_origin, write, write_or_try
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (
@@ -104,6 +104,9 @@ _SECRET = QueryFlag(
     "Store the value encrypted, and show it only with the right `read-secret`.",
     refusals=SECRET_REFUSALS,
     is_strict=True,
+)
+_NO_DRY_RUN = QueryFlag(
+    "dry-run", "Refused.", refusals=(Refusal(400, "a delete has no dry run: use a transaction"),)
 )
 _CONFLICT = Refusal(400, "Conflicting flags: …")
 _BAD_SESSION = rejections(
@@ -261,7 +264,19 @@ async def _list(
     return await request.answer(query, render, takes_pages=True)
 
 
-@routes.put("/v1/kv/", _KEY, *_WRITE, _FLAGS, _ACQUIRE, _RELEASE, _SECRET, _VALUE, WRITTEN)
+@routes.put(
+    "/v1/kv/",
+    _KEY,
+    *_WRITE,
+    _FLAGS,
+    _ACQUIRE,
+    _RELEASE,
+    _SECRET,
+    _VALUE,
+    WRITTEN,
+    DRY_RUN,
+    WOULD_WRITE,
+)
 async def put(request: ApiRequest) -> ApiResponse:
     """Write a key: always, if unchanged (`cas`), or with a lock."""
     if not (key := _KEY.bytes_of(request)):
@@ -278,14 +293,19 @@ async def put(request: ApiRequest) -> ApiResponse:
     else:
         kind = KvLock if chosen is _ACQUIRE else KvUnlock
         command = kind(key=key, value=value, flags=flags, session=chosen.of(request))
-    return json_response(await write(request, with_origin(request, command)))
+    result = await write_or_try(request, command)
+    return ApiResponse(204) if result is None else json_response(result)
 
 
-@routes.delete("/v1/kv/", _KEY, *_WRITE, _TREE, Answer(bool, "Whether it was deleted"))
-@routes.delete("/v1/kv/", *_WRITE, _TREE, _NO_KEY, summary="Delete all keys, with `recurse`")
+@routes.delete("/v1/kv/", _KEY, *_WRITE, _TREE, _NO_DRY_RUN, Answer(bool, "Whether it was deleted"))
+@routes.delete(
+    "/v1/kv/", *_WRITE, _TREE, _NO_DRY_RUN, _NO_KEY, summary="Delete all keys, with `recurse`"
+)
 async def delete(request: ApiRequest) -> bool:
     """Delete a key, or all keys with a prefix."""
     key = _KEY.bytes_of(request)
+    if _NO_DRY_RUN.of(request):  # ignoring it would delete
+        raise _NO_DRY_RUN.refusals[0].error()
     if _TREE.of(request) and _choice(request, _TREE, CAS):
         request.declare(subjects.of_key(key, is_prefix=True))
         command: Command = KvDeleteTree(prefix=key)

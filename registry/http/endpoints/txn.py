@@ -22,7 +22,7 @@ from registry.http.endpoints.kv import (
 )
 from registry.http.errors import denial_headers
 from registry.http.operations import Answer, Refusal
-from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, REASON
+from registry.http.params import BLOCKING, CONSISTENCY, DATACENTER, DRY_RUN, REASON, WOULD_WRITE
 from registry.http.shapes.body_readers import (
     BodyError,
     Fields,
@@ -48,7 +48,7 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.txn_bodies import plain_kv_operations
 from registry.http.shapes.views import View, derived_from
-from registry.http.targets import parse_options, with_origin, write
+from registry.http.targets import parse_options, write_or_try
 from registry.state.base import ReadResult
 from registry.state.kv import SecretValue, plain_value
 from registry.state.txn import (
@@ -168,6 +168,8 @@ class TxnObject(TypedDict):
     "/v1/txn",
     DATACENTER,
     REASON,
+    DRY_RUN,
+    WOULD_WRITE,
     json_body(_OPERATIONS_SCHEMA),
     Answer(TxnObject, "All operations succeeded"),
     Answer(TxnObject, "An operation failed, so nothing was changed", 409),
@@ -214,8 +216,8 @@ def _subjects(operation: TxnOperation) -> list[subjects.Subject]:
 
 async def _run(request: ApiRequest, operations: tuple[TxnOperation, ...]) -> ApiResponse:
     if any(map(is_write, operations)):
-        command = with_origin(request, Txn(operations=operations))
-        return await _response(await write(request, command))
+        outcome = await write_or_try(request, Txn(operations=operations))
+        return ApiResponse(204) if outcome is None else await _response(outcome)
     query = TxnRead(operations=operations, reveals=request.agent.config.acl.enabled)
     meta = await request.agent.read(query, parse_options(request))
     return await _read_response(meta)

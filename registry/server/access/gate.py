@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from registry.acl.rights import NO_RIGHTS, Rights
 from registry.errors import TokenNotFound
-from registry.state.access import has_right
 from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
 from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
@@ -213,15 +212,7 @@ class Gate:
         """Whether the query lists a prefix under which the token cannot read any key."""
         if not isinstance(query, KvList | KvKeys):
             return False
-        rights, prefix = self.clearance(token).rights, query.prefix.decode("utf-8", "ignore")
-        if rights.observes:
-            return False
-        below = (
-            rule for rule in rights.rules if rule.resource == "key" and rule.name.startswith(prefix)
-        )
-        # NUL makes a key that has no rule of its own.
-        is_covered = rights.observes or has_right(rights, "key", prefix + "\0", "read")
-        return not is_covered and all(rule.access == "deny" for rule in below)
+        return self.clearance(token).rights.hides_all("key", query.prefix)
 
 
 def _listed_prefixes(query: Query) -> list[bytes]:

@@ -13,9 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from registry.acl.rights import ALL_RIGHTS
+from registry.acl.filtering import Filtered, FilteringRights
+from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import NoLeader, StorageError
 from registry.raft.shell.reports import NEVER_MS
+from registry.server.access.filtering import filtered
 from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
@@ -157,7 +159,8 @@ class Reads:
                     if entry is None or type(entry.value) is bytes:
                         return self._result(mode, index, entry)
                 clearance = None if self._access is None else self._access.admit(query, token)
-                found = await self._run(query, options, clearance)
+                rights = None if clearance is None else FilteringRights(clearance.rights)
+                found = await self._run(query, options, clearance, rights)
                 if self._access is not None and type(query) is ResolveToken:
                     found = found[0], self._access.for_agent(found[1])
                 if clearance and self._access and (secrets := self._access.secrets).is_needed:
@@ -166,20 +169,22 @@ class Reads:
                 self.on_failure(cause)
                 raise
             if self._machine.generation == generation:
-                return self._result(mode, *found)
+                if rights is None:
+                    return self._result(mode, *found)
+                hidden = filtered(query, rights, token, is_empty=not found[1])
+                return self._result(mode, *found, hidden)
             # The whole state was replaced meanwhile, so the indexes read before are meaningless.
 
     async def _run(
-        self, query: Query, options: ReadOptions, clearance: Clearance | None
+        self, query: Query, options: ReadOptions, clearance: Clearance | None, rights: Rights | None
     ) -> tuple[int, Any]:
         """Return index and value, both from the moment of this call."""
-        rights = None if clearance is None else clearance.rights
         if isinstance(query, MemoryQuery):
-            if clearance is None:
+            if clearance is None or rights is None:
                 return query.find(self._machine, self._consensus.cluster_id)
             # Other rights show another state, so a client that follows changes has to start again.
             view_id = self._consensus.cluster_id + clearance.fingerprint()
-            return query.find_as(clearance.rights, self._machine, view_id)
+            return query.find_as(rights, self._machine, view_id)
         if isinstance(query, KvSearch):
             return await self._searches.find(query, rights or ALL_RIGHTS)
         if (
@@ -203,7 +208,9 @@ class Reads:
             query, snapshot, takes_pages=options.takes_pages, rights=rights
         )
 
-    def _result(self, mode: str, index: int, value: Any) -> ReadResult:
+    def _result(
+        self, mode: str, index: int, value: Any, hidden: Filtered = Filtered.NO
+    ) -> ReadResult:
         stale = mode == "stale"
         return ReadResult(
             index=max(index, self._machine.index_floor),
@@ -211,6 +218,7 @@ class Reads:
             known_leader=not stale or bool(self._consensus.leader_id),
             last_contact_ms=self._consensus.last_contact_ms() if stale else 0,
             mode=mode,
+            filtered=hidden,
         )
 
     async def admit(self, options: ReadOptions) -> str:

@@ -22,6 +22,7 @@ from typing import IO, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, g
 
 import msgspec
 
+from registry.acl.filtering import Filtered
 from registry.acl.rights import Rights
 from registry.background import in_background
 from registry.errors import RegistryError, RemoteProtocolError
@@ -519,6 +520,7 @@ class ReadAnswer(msgspec.Struct, frozen=True, array_like=True):
     mode: str
     value: bytes
     handle: int = 0
+    filtered: Filtered = Filtered.NO
 
 
 class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):
@@ -570,6 +572,7 @@ class QueryCall(LeaderCall[ReadResult], frozen=True, kw_only=True):
             known_leader=answer.known_leader,
             last_contact_ms=answer.last_contact_ms,
             mode=answer.mode,
+            filtered=answer.filtered,
         )
 
 

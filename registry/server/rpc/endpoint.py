@@ -123,6 +123,7 @@ class ServerCalls:
                 result.mode,
                 value,
                 handle,
+                result.filtered,
             )
         )
 

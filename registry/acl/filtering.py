@@ -1,0 +1,54 @@
+"""Notices whether a token's rules have removed anything from an answer."""
+
+from __future__ import annotations
+
+import enum
+
+from registry.acl.rights import Rights
+from registry.acl.rules import UNNAMED
+from registry.values.acl import ANONYMOUS_SECRET
+
+
+class Filtered(enum.IntEnum):
+    """What a caller is told about the completeness of an answer."""
+
+    NO = 0
+    #: For anonymous callers: their rules do not cover all that they asked for. As in Consul, they
+    #: do not learn whether hidden data exists.
+    MAYBE = 1
+    YES = 2
+
+
+def is_anonymous(token: str) -> bool:
+    return token in ("", ANONYMOUS_SECRET)
+
+
+class FilteringRights(Rights):
+    """The rights of one read. `has_hidden` becomes true when they deny reading a name."""
+
+    __slots__ = ("_rights", "has_hidden")
+
+    def __init__(self, rights: Rights) -> None:
+        for name in Rights.__slots__:  # shares the compiled rules
+            setattr(self, name, getattr(rights, name))
+        self._rights, self.has_hidden = rights, False
+
+    @property
+    def observes(self) -> bool:
+        return self._rights.observes
+
+    @property
+    def enforced(self) -> Rights:
+        return self._rights.enforced
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        if self._rights.allows(resource, name, access):
+            return True
+        self.has_hidden |= access == "read" and resource not in UNNAMED
+        return False
+
+    def allows_all(self, resource: str, access: str) -> bool:
+        return self._rights.allows_all(resource, access)
+
+    def reads_all(self, resource: str) -> bool:
+        return self._rights.reads_all(resource)
