@@ -41,6 +41,8 @@ EVENTS_TIMEOUT_S = 60
 RETRY_S, RETRY_S_MAX = 0.1, 10.0
 
 _DENIED = "x-registry-denied"
+_FILTERED = "x-consul-results-filtered-by-acls"
+_MAYBE_FILTERED = "x-registry-results-may-be-filtered"
 
 
 class ApiError(Rejected):
@@ -92,11 +94,24 @@ class Response:
         """`X-Consul-Index`, 0 if absent. Pass it as `index` to wait for the next change."""
         return int(self.headers.get("x-consul-index", "0"))
 
+    @property
+    def incomplete(self) -> str:
+        """Why access control has made the answer incomplete, or may have; "" if it has not."""
+        if _FILTERED in self.headers:
+            return "ACLs hide results that the token may not read"
+        if _MAYBE_FILTERED in self.headers:
+            return "ACLs may hide results, because the request has no token"
+        return ""
+
 
 class Client:
     """Calls to one agent. Thread-safe: every call opens its own connection."""
 
-    def __init__(self, settings: Settings | None = None) -> None:
+    def __init__(
+        self, settings: Settings | None = None, on_incomplete: Callable[[str], None] | None = None
+    ) -> None:
+        """`on_incomplete` gets `Response.incomplete` of each answer that has such a text."""
+        self._on_incomplete = on_incomplete
         self.settings = settings or Settings()
         self._connector = Connector(self.settings)
         self.url = self._connector.url
@@ -139,6 +154,8 @@ class Client:
             response = Response(raw.status, received, raw.read())
         if response.status not in accept:
             raise ApiError(response.status, response.text, response.headers.get(_DENIED, ""))
+        if self._on_incomplete is not None and response.incomplete:
+            self._on_incomplete(response.incomplete)
         return response
 
     def stream(

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from registry.cli.output import warn
 from registry.errors import RegistryError
 from registry.goflags import Flag, ParsedFlags, help_text, switch
 
@@ -166,6 +167,8 @@ class Invocation:
 
     def __init__(self, command: CommandSpec, flags: ParsedFlags, arguments: list[str]) -> None:
         self.command, self.flags, self.arguments = command, flags, arguments
+        #: Whether the next answer that ACLs have filtered causes a warning. One is enough.
+        self.warns_of_filter = True
 
     def __getitem__(self, flag: str) -> Any:
         return self.flags[flag]
@@ -180,7 +183,12 @@ class Invocation:
         fields = {flag.name.replace("-", "_"): self[flag.name] for flag in flags}
         address = fields.pop("http_addr")
         with fails_as(self.command.no_client):
-            return Client(Settings(address, **fields))
+            return Client(Settings(address, **fields), self._warn_incomplete)
+
+    def _warn_incomplete(self, reason: str) -> None:
+        if self.warns_of_filter:
+            self.warns_of_filter = False
+            warn(f"Warning! {reason}.")
 
     def agent_facts(self, failure: str = QUERY_FAILED) -> Any:
         """Return what the agent reports about itself. Also shows that the agent can be reached."""

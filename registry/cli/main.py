@@ -15,7 +15,7 @@ from importlib import import_module
 from itertools import dropwhile, takewhile
 
 from registry.cli.command import DEFINED, PROGRAM, CommandError, CommandSpec, Invocation, UsageError
-from registry.cli.output import warn, write_utf8
+from registry.cli.output import drop_output, warn, write_utf8
 from registry.errors import RegistryError
 from registry.goflags import FlagError, HelpWanted, parse_flags
 
@@ -161,19 +161,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
     except BrokenPipeError:
         # The reader has closed the pipe (`registry kv export | head`), so print no message.
-        _drop_output()
+        drop_output()
         return 1
     except OSError as problem:
         warn(f"Error: {problem.strerror or problem}")
-        _drop_output()
+        drop_output()
         return 1
     except KeyboardInterrupt:
         return 130
-
-
-def _drop_output() -> None:
-    """Discard unwritten output, so that the interpreter does not try to write it at exit."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
 
 def _dispatch(words: list[str]) -> int:

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 
 def write_utf8() -> None:
     """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
+    if vars(sys)["stdout"] is None:  # it is closed, and `print` would silently do nothing
+        sys.stdout = open(os.open(os.devnull, os.O_RDONLY), "w")  # noqa: SIM115 - writes fail
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors="surrogateescape")
@@ -28,8 +30,15 @@ def say_outline(text: str) -> None:
 def say_bytes(data: bytes) -> None:
     """Print a value unchanged, followed by a line end. It need not be text."""
     sys.stdout.flush()
-    sys.stdout.buffer.write(data + b"\n")
+    sys.stdout.buffer.write(data)
+    # Unbuffered output may have taken only a part. The next write then raises the error.
+    sys.stdout.buffer.write(b"\n")
     sys.stdout.buffer.flush()
+
+
+def drop_output() -> None:
+    """Discard unwritten output, so that the interpreter does not try to write it at exit."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
 
 def warn(text: str) -> None:

@@ -36,3 +36,121 @@
         expect: {status: 404, empty: true}
       2: *missing
       3: *missing
+
+- what: Commands warn when ACLs have filtered a list
+  why: A short list must not look complete
+  cases:
+    clt-kv:
+      7:
+        expect:
+          exit: 0
+          stdout: ['${p}/a:x']
+          stderr: [Warning! ACLs hide results that the token may not read.]
+      8:
+        expect:
+          exit: 0
+          stdout: ['${p}/']
+          stderr: [Warning! ACLs hide results that the token may not read.]
+      9:
+        expect:
+          exit: 0
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.']
+      10:
+        expect:
+          exit: 0
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.']
+    clt-lists:
+      2:
+        expect:
+          exit: 2
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.']
+      4:
+        expect:
+          exit: 0
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.', No nodes match
+              the given query - try expanding your search.]
+      5:
+        expect:
+          exit: 0
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.', No services match
+              the given query - try expanding your search.]
+    clt-agent:
+      12:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.', Could not find
+              a coordinate for node "a"]
+    clt-services:
+      9:
+        expect:
+          exit: 0
+          stdout: []
+          stderr: ['Warning! ACLs may hide results, because the request has no token.']
+    clt-lock:
+      10:
+        expect:
+          exit: 0
+          stdout: ['{}']
+          stderr: [Warning! ACLs hide results that the token may not read.]
+
+- what: '`kv export` fails unless the token may read everything under the prefix, or `-partial` is given'
+  why: An incomplete backup must not look good
+  cases:
+    clt-kv:
+      11:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Error! Nothing was exported: ACLs may hide results, because the request has no token;
+              use a token that may read the whole prefix, or -partial']
+
+- what: '`kv import` checks all keys before it writes one, and its error says what was written'
+  why: Half an import is hard to undo
+  cases:
+    clt-kv:
+      14:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Error! Failed writing data for key x: Unexpected response code: 403 (Permission denied);
+              nothing was written']
+
+- what: '`kv put` refuses invalid base64, `-modify-index` without `-cas`, and several of `-cas`, `-acquire`
+    and `-release`'
+  why: It would report success for another write than the requested one
+  cases:
+    ckv-cas:
+      7:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: [Cannot specify -modify-index without -cas!]
+    ckv-acquire-release:
+      7:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Cannot specify more than one of -cas, -acquire and -release!']
+
+- what: 'These commands fail: `exec` that no node ran, `services deregister` of an unknown id, `services
+    register` of files without services, `catalog datacenters` after an error, and an incomplete `debug`'
+  why: Exit status 0 means that the work was done
+  cases:
+    cop-exec:
+      2:
+        expect:
+          exit: 2
+          stdout: [0 / 0 node(s) completed / acknowledged]
+          stderr: ['No node ran the command: none matches, or all have disable_remote_exec.']
+    csv-bad:
+      4:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Error! This agent has no service with the ID: ${p}-none']

@@ -154,7 +154,10 @@ class Unusable(RegistryError):
 def render(arguments: argparse.Namespace) -> int:
     """Print the configuration, or write it to a file."""
     given = {"format": arguments.format, "flat": arguments.flat, "typed": arguments.typed}
-    body = Source(arguments, given).get().body
+    response = Source(arguments, given).get()
+    if response.incomplete:
+        _say(f"settings may be missing: {response.incomplete}")
+    body = response.body
     if body and not body.endswith(b"\n"):
         body += b"\n"
     if arguments.out:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import CommandError, Invocation, command, fails_as
+from registry.cli.command import Invocation, command, fails_as
 from registry.cli.output import table, warn
 from registry.client import key_path
 from registry.goflags import Flag, pairs_flag, switch
@@ -26,12 +26,7 @@ def _node_meta(call: Invocation) -> list[str]:
 def datacenters(call: Invocation) -> None:
     """Lists the known datacenters, nearest first."""
     call.validate_argument_count(0)
-    try:
-        found = _get(call, "datacenters", "/v1/catalog/datacenters", {})
-    except CommandError as problem:
-        warn(str(problem))
-        return  # existing scripts expect status 0
-    for name in found:
+    for name in _get(call, "datacenters", "/v1/catalog/datacenters", {}):
         print(name)
 
 

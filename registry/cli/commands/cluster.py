@@ -147,6 +147,8 @@ def reload(call: Invocation) -> None:
     for item in answer.get("Items", []):
         detail = f" ({item['Detail']})" if item["Detail"] else ""
         print(f"  {item['Kind']} {item['Name']}: {item['Change']}, {item['Outcome']}{detail}")
+    for warning in answer.get("Warnings", []):
+        warn(f"Warning! {warning}")
 
 
 @command(

@@ -5,8 +5,8 @@
     NAME/cluster.json      the members          NAME/consul.log   its log, at level DEBUG
     NAME/<unix time>/metrics.json               once for each interval
 
-If the agent does not provide a part, a warning is printed and the part is left out. Stored values
-are never collected.
+If the agent does not provide a part, the rest is saved and the command fails. Stored values are
+never collected.
 """
 
 from __future__ import annotations
@@ -90,12 +90,14 @@ def debug(call: Invocation) -> None:
     try:
         root.mkdir(parents=True, mode=0o700)
         _write(root / "index.json", _index(call, facts, wanted))
-        _capture(call, root, wanted, length_s, interval_s)
+        failed = _Capture(call, root).run(wanted, length_s, interval_s)
         saved = _archive(root) if call["archive"] else root
     except OSError as problem:
         reason = file_error(str(problem.filename or root), problem)
         raise CommandError(f"Error writing debug files: {reason}") from problem
     print(f"    Saved debug archive: {saved}")
+    if failed:
+        raise CommandError(f"Error! The archive is incomplete: {', '.join(sorted(failed))}")
 
 
 def _invalid(reason: str) -> CommandError:
@@ -126,56 +128,65 @@ def _write(path: Path, value: Any) -> None:
     path.write_text(json.dumps(value, indent=2) + "\n", encoding="utf-8")
 
 
-def _capture(
-    call: Invocation, root: Path, wanted: list[str], length_s: float, interval_s: float
-) -> None:
-    over = threading.Event()
-    if "logs" in wanted:
-        log = root / "consul.log"
-        log.touch()
-        threading.Thread(target=_follow_log, args=(call, log, over), daemon=True).start()
-    for target in wanted:
-        if path := TARGETS[target]:
-            _ask(call, path, root / f"{target}.json")
-    try:
-        if "metrics" in wanted:
-            _sample_metrics(call, root, length_s, interval_s)
-        elif "logs" in wanted:
-            time.sleep(length_s)
-    except KeyboardInterrupt:
-        print("Interrupted; saving the data collected so far.")
-    over.set()
+class _Capture:
+    """Collects the files of one archive."""
 
+    def __init__(self, call: Invocation, root: Path) -> None:
+        self._client, self._root = call.client, root
+        self._over = threading.Event()
+        self._failed: set[str] = set()
 
-def _sample_metrics(call: Invocation, root: Path, length_s: float, interval_s: float) -> None:
-    end = time.monotonic() + length_s
-    while True:
-        place = root / str(int(time.time()))
-        place.mkdir(exist_ok=True)
-        _ask(call, "/v1/agent/metrics", place / "metrics.json")
-        left = end - time.monotonic()
-        if left <= 0:
-            return
-        time.sleep(min(left, interval_s))
+    def run(self, wanted: list[str], length_s: float, interval_s: float) -> set[str]:
+        """Return the names of the files that are missing or incomplete."""
+        if "logs" in wanted:
+            log = self._root / "consul.log"
+            log.touch()
+            threading.Thread(target=self._follow_log, args=(log,), daemon=True).start()
+        for target in wanted:
+            if path := TARGETS[target]:
+                self._ask(path, self._root / f"{target}.json")
+        try:
+            if "metrics" in wanted:
+                self._sample_metrics(length_s, interval_s)
+            elif "logs" in wanted:
+                time.sleep(length_s)
+        except KeyboardInterrupt:
+            print("Interrupted; saving the data collected so far.")
+        self._over.set()
+        return self._failed
 
+    def _sample_metrics(self, length_s: float, interval_s: float) -> None:
+        end = time.monotonic() + length_s
+        while True:
+            place = self._root / str(int(time.time()))
+            place.mkdir(exist_ok=True)
+            self._ask("/v1/agent/metrics", place / "metrics.json")
+            left = end - time.monotonic()
+            if left <= 0:
+                return
+            time.sleep(min(left, interval_s))
 
-def _ask(call: Invocation, path: str, file: Path) -> None:
-    try:
-        _write(file, call.client.get(path, timeout=30).json())
-    except RegistryError as problem:
-        warn(f"Error capturing {file.name}: {problem}")
+    def _ask(self, path: str, file: Path) -> None:
+        try:
+            _write(file, self._client.get(path, timeout=30).json())
+        except RegistryError as error:
+            self._fail(file, error)
 
+    def _follow_log(self, file: Path) -> None:
+        try:
+            with file.open("ab") as out:
+                for piece in self._client.stream("/v1/agent/monitor", {"loglevel": "debug"}):
+                    if self._over.is_set():
+                        return
+                    out.write(piece)
+                    out.flush()
+        except (RegistryError, OSError) as error:
+            self._fail(file, error)
 
-def _follow_log(call: Invocation, file: Path, over: threading.Event) -> None:
-    try:
-        with file.open("ab", buffering=0) as out:
-            for piece in call.client.stream("/v1/agent/monitor", {"loglevel": "debug"}):
-                if over.is_set():
-                    return
-                out.write(piece)
-    except RegistryError as problem:
-        if not over.is_set():
-            warn(f"Error capturing {file.name}: {problem}")
+    def _fail(self, file: Path, error: Exception) -> None:
+        if not self._over.is_set():
+            self._failed.add(file.name)
+            warn(f"Error capturing {file.name}: {error}")
 
 
 def _archive_of(root: Path) -> Path:

@@ -16,7 +16,7 @@ from registry.cli.command import (
     read_data,
 )
 from registry.cli.output import say_bytes, warn
-from registry.client import ApiError, key_path
+from registry.client import ApiError, Response, key_path
 from registry.errors import RegistryError
 from registry.goflags import Flag, switch, unsigned
 
@@ -33,14 +33,25 @@ _CAS_FLAGS = (
 
 
 def _query(call: Invocation, key: str, parameters: dict[str, Any]) -> list[Any]:
-    """The matching entries or keys. Of an error answer, only the status is printed."""
+    """The matching entries or keys."""
+    return _rows(_get(call, key, parameters))
+
+
+def _rows(found: Response) -> list[Any]:
+    return (found.json() or []) if found.status == 200 else []
+
+
+def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
+    """Of an error answer, only the status is printed."""
     try:
         found = call.client.get(key_path("/v1/kv", key), parameters, accept=(200, 404))
     except ApiError as error:
         raise CommandError(f"{QUERY_FAILED}: Unexpected response code: {error.status}") from error
     except RegistryError as error:
         raise CommandError(f"{QUERY_FAILED}: {error}") from error
-    return (found.json() or []) if found.status == 200 else []
+    if found.status == 404 and "x-consul-index" not in found.headers:  # perhaps from a proxy
+        raise CommandError(f"{QUERY_FAILED}: a 404 without an index; is this an agent's address?")
+    return found
 
 
 def _only_key(call: Invocation, *, needed: bool) -> str:
@@ -141,12 +152,16 @@ def put(call: Invocation) -> None:
     data = read_data(call.arguments[1]) if len(call.arguments) == 2 else b""
     if call["base64"]:
         data, problem = decode_base64(data)
-        if problem:  # a warning, as existing scripts expect: the valid part is written
-            warn(f"Error! Cannot base 64 decode data: {problem}")
+        if problem:
+            raise CommandError(f"Error! Cannot base 64 decode data: {problem}")
     if (call["acquire"] or call["release"]) and not call["session"]:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     if call["cas"] and not call["modify-index"]:
         raise CommandError("Must specify -modify-index with -cas!")
+    if call["modify-index"] and not call["cas"]:
+        raise CommandError("Cannot specify -modify-index without -cas!")
+    if call["cas"] + call["acquire"] + call["release"] > 1:
+        raise CommandError("Cannot specify more than one of -cas, -acquire and -release!")
     parameters = {"flags": call["flags"] or None, "secret": call["secret"]}
     done, refused = "Data written to", f"Error! Did not write to {key}"
     failure = "Error! Failed writing data"
@@ -157,22 +172,12 @@ def put(call: Invocation) -> None:
         verb = "acquire" if call["acquire"] else "release"
         parameters[verb] = call["session"]
         done, refused = f"Lock {verb}d on", f"Error! Did not {verb} lock"
-    if not write(call, key, data, parameters, failure):
-        raise CommandError(refused)
-    print(f"Success! {done}: {key}")
-
-
-def write(
-    call: Invocation, key: str, data: bytes, parameters: dict[str, Any], failure: str
-) -> bool:
-    """Write one key. Returns whether the agent wrote it.
-
-    Raises `CommandError` with a text that starts with `failure`.
-    """
     if key.startswith("/"):
         raise CommandError(f"{failure}: Invalid key. Key must not begin with a '/': {key}")
     with fails_as(failure):
-        return call.client.put(key_path("/v1/kv", key), parameters, body=data).json() is True
+        if call.client.put(key_path("/v1/kv", key), parameters, body=data).json() is not True:
+            raise CommandError(refused)
+    print(f"Success! {done}: {key}")
 
 
 def decode_base64(data: bytes) -> tuple[bytes, str]:
@@ -223,14 +228,21 @@ def delete(call: Invocation) -> None:
 
 @command(
     "kv export [options] [KEY_OR_PREFIX]",
+    switch("partial", "Export what the token may read, even if that is not everything."),
     switch("secrets", "Include secret values, not encrypted."),
 )
 def export(call: Invocation) -> None:
-    """Prints everything below a prefix as a JSON array that `kv import` reads."""
+    """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the
+    token may not read all of it.
+    """
     from registry.watch_views import encode  # imported here, because `kv get` does not need it
 
-    entries = _query(call, _only_key(call, needed=False), {"recurse": True})
-    exported = [_exported(entry, with_secrets=call["secrets"]) for entry in entries]
+    call.warns_of_filter = call["partial"]
+    found = _get(call, _only_key(call, needed=False), {"recurse": True})
+    if found.incomplete and not call["partial"]:
+        remedy = "use a token that may read the whole prefix, or -partial"
+        raise CommandError(f"Error! Nothing was exported: {found.incomplete}; {remedy}")
+    exported = [_exported(entry, with_secrets=call["secrets"]) for entry in _rows(found)]
     print(encode(exported, indent="\t"))
 
 

@@ -1,6 +1,7 @@
 """`kv import`: writes the output of `kv export`, many keys at a time.
 
-The whole file is validated first. If the agent refuses a key, the keys before it stay written.
+A file may be far larger than a transaction. So the leader first checks every key in a dry run:
+rights, validators and sizes. Only then are the keys written, in the order of the file.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from registry.cli.command import CommandError, Invocation, command, read_data
-from registry.cli.commands.kv import decode_base64, write
-from registry.cli.output import warn
-from registry.client import ApiError
-from registry.errors import RegistryError
+from registry.cli.command import CommandError, Invocation, command, fails_as, read_data
+from registry.cli.commands.kv import decode_base64
+from registry.cli.output import drop_output, warn
+from registry.cli.processes import ended_by_signals
+from registry.client import ApiError, key_path
+from registry.errors import RemoteProtocolError
 
 #: The default limits of a transaction. If an agent has lower limits, it refuses the transaction,
 #: and the keys are written one by one.
@@ -39,10 +41,21 @@ class _Entry(NamedTuple):
     secret: bool
 
 
+class _Write(NamedTuple):
+    """One request, which writes all of its entries or none."""
+
+    entries: Sequence[_Entry]
+    path: str
+    parameters: dict[str, Any]
+    body: bytes
+
+
 @command("kv import [options] DATA")
 def import_(call: Invocation) -> None:
-    """Imports the output of `kv export`. Invalid data is refused as a whole. DATA is the JSON
-    itself, @FILE, or - for standard input.
+    """Imports the output of `kv export`. DATA is the JSON itself, @FILE, or - for standard input.
+
+    The import is refused as a whole if a key is invalid, too large, denied, or refused by a
+    validator. If a failure interrupts the writing, the error says which keys were written.
     """
     if not call.arguments:
         raise CommandError("Error! Missing DATA argument")
@@ -55,12 +68,7 @@ def import_(call: Invocation) -> None:
         if entry.secret and not entry.value:
             warn(f"Warning! Skipped a secret that was exported without its value: {entry.key}")
     entries = [entry for entry in entries if entry.value or not entry.secret]
-    progress = _Progress(len(entries))
-    for batch, operations in _batches(entries):
-        if len(batch) == 1 or not _write_together(call, operations):
-            _write_singly(call, batch, progress)
-        else:
-            progress.wrote([entry.key for entry in batch])
+    _Import(call, entries).run()
 
 
 def _validated(raw: dict[str, Any]) -> _Entry:
@@ -101,23 +109,81 @@ def _operation(entry: _Entry) -> bytes:
     return json.dumps({"KV": fields}).encode()
 
 
-def _write_together(call: Invocation, operations: list[bytes]) -> bool:
-    """Write all keys in one transaction. Returns False, with nothing written, if it is refused."""
-    try:
-        call.client.put("/v1/txn", body=b"[%b]" % b",".join(operations))
-    except RegistryError as problem:
-        if isinstance(problem, ApiError) and not problem.is_transient:
-            return False
-        raise CommandError(f"Error! Failed writing data: {problem}") from problem
-    return True
+class _Import:
+    """Sends the entries twice: as dry runs, and then to write them."""
 
+    def __init__(self, call: Invocation, entries: Sequence[_Entry]) -> None:
+        self._client, self._entries = call.client, entries
+        self._progress = _Progress(len(entries))
+        self._planned: list[_Write] = []
+        self._written = 0
+        self._in_doubt: Sequence[_Entry] = ()  # sent, but without a clear answer so far
 
-def _write_singly(call: Invocation, batch: Sequence[_Entry], progress: _Progress) -> None:
-    """Write the keys one by one, so that an error names its key."""
-    for entry in batch:
-        parameters = {"flags": entry.flags or None, "secret": entry.secret}
-        write(call, entry.key, entry.value, parameters, _failure(entry.key))
-        progress.wrote([entry.key])
+    def run(self) -> None:
+        """Raises `CommandError` with the cause, and with what was written."""
+        try:
+            with ended_by_signals():
+                for batch, operations in _batches(self._entries):
+                    self._plan(batch, operations)
+                for write in self._planned:
+                    self._send(write)
+        except CommandError as error:
+            raise CommandError(f"{error}; {self._outcome()}") from error
+        except KeyboardInterrupt as error:
+            raise CommandError(f"Error! Interrupted; {self._outcome()}") from error
+        except OSError as error:
+            drop_output()
+            reason = f"Error! Cannot print: {error.strerror or error}"
+            raise CommandError(f"{reason}; {self._outcome()}") from error
+
+    def _plan(self, batch: list[_Entry], operations: list[bytes]) -> None:
+        """Plan one transaction. If the agent refuses it, try each key: an error then names it."""
+        if len(batch) > 1:
+            body = b"[%b]" % b",".join(operations)
+            try:
+                self._send(_Write(batch, "/v1/txn", {}, body), dry_run=True)
+            except CommandError as error:
+                if not isinstance(error.__cause__, ApiError) or error.__cause__.is_transient:
+                    raise
+            else:
+                return
+        for entry in batch:
+            parameters = {"flags": entry.flags or None, "secret": entry.secret}
+            path = key_path("/v1/kv", entry.key)
+            self._send(_Write([entry], path, parameters, entry.value), dry_run=True)
+
+    def _send(self, write: _Write, *, dry_run: bool = False) -> None:
+        keys = [entry.key for entry in write.entries]
+        parameters = {**write.parameters, "dry-run": dry_run}
+        self._in_doubt = () if dry_run else write.entries
+        with fails_as(_failure(keys[0]) if len(keys) == 1 else "Error! Failed writing data"):
+            try:
+                answer = self._client.put(
+                    write.path, parameters, body=write.body, accept=(200, 204)
+                )
+            except ApiError as error:
+                if error.status < 500:
+                    self._in_doubt = ()
+                raise
+            if answer.status == 204 and dry_run:
+                self._planned.append(write)
+                return
+            if not answer.json():
+                raise RemoteProtocolError("the agent did not confirm the write")
+        # An agent of an older version ignores `dry-run`, so it has written, too.
+        self._written, self._in_doubt = self._written + len(keys), ()
+        self._progress.wrote(keys)
+
+    def _outcome(self) -> str:
+        text, total = "nothing was written", len(self._entries)
+        if self._written:
+            last = self._entries[self._written - 1].key
+            text = f"the first {self._written} of {total} keys were written, up to {last}"
+        if doubt := self._in_doubt:
+            keys = doubt[0].key if len(doubt) == 1 else f"{doubt[0].key} to {doubt[-1].key}"
+            before = f"{text}; " if self._written else ""
+            return f"{before}{keys} may have been written, and no later key was"
+        return text
 
 
 def _failure(key: str) -> str:
@@ -136,9 +202,9 @@ class _Progress:
             print("\r\x1b[K", end="", file=sys.stderr, flush=True)
         for key in keys:
             print(f"Imported: {key}")
+        sys.stdout.flush()
         self._done += len(keys)
         if self._is_shown:
-            sys.stdout.flush()
             end = "\n" if self._done == self._total else ""
             text = f"{self._done * 100 // self._total} % ({self._done} of {self._total} keys)"
             print(text, end=end, file=sys.stderr, flush=True)

@@ -26,7 +26,7 @@ from registry.cli.command import (
 )
 from registry.cli.commands.event import FILTER_FLAGS, fire, validated_filters
 from registry.cli.holders import SLACK_SECONDS, live_session
-from registry.cli.output import say_now, say_outline
+from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
 from registry.errors import RegistryError
@@ -83,6 +83,9 @@ def exec_(call: Invocation) -> int:
         return 1  # the nodes finish the commands that they have started
     print(f"{results.exited} / {results.acked} node(s) completed / acknowledged")
     call.explain(f"Completed in {time.monotonic() - started:.2f} seconds")
+    if not results.acked:
+        warn("No node ran the command: none matches, or all have disable_remote_exec.")
+        return 2
     return 2 if results.failed or results.exited < results.acked else 0
 
 

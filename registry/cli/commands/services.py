@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.commands.plugins import installed_plugins
-from registry.client import key_path
+from registry.client import ApiError, key_path
+from registry.errors import RegistryError
 from registry.goflags import Flag, integer, pairs_flag
 
 if TYPE_CHECKING:
@@ -59,11 +60,27 @@ def deregister(call: Invocation) -> None:
         bodies = _from_files(call.arguments)
         names = [(body.get("Name", ""), body.get("ID", "")) for body in bodies]
         found = [(name, given or name) for name, given in names if given or name]
+    unknown = []
     for name, service_id in found:
         # Existing scripts expect "registering" here, and an empty name with -id.
         with fails_as(f'Error registering service "{name}"'):
+            is_known = _may_exist(call, service_id)
             call.client.put(key_path("/v1/agent/service/deregister", service_id))
+        if not is_known:
+            unknown.append(service_id)
+            continue
         print(f"Deregistered service: {service_id}")
+    if unknown:
+        raise CommandError(f"Error! This agent has no service with the ID: {', '.join(unknown)}")
+
+
+def _may_exist(call: Invocation, service_id: str) -> bool:
+    """Ask before a deregistration, which the agent confirms even for an id that it lacks."""
+    try:
+        call.client.get(key_path("/v1/agent/service", service_id))
+    except RegistryError as error:
+        return not (isinstance(error, ApiError) and error.status == 404)
+    return True
 
 
 def _from_flags(call: Invocation, addresses: dict[str, Any]) -> dict[str, Any]:
@@ -95,7 +112,10 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
     """The registration requests for the services in definition files, in order."""
     with installed_plugins() as plugins:  # plugins may provide file formats and check types
         suffixes = {source.suffix for source in plugins.definition_sources()}
-        return [body for path in _files(paths, suffixes) for body in _bodies_of(path, plugins)]
+        bodies = [body for path in _files(paths, suffixes) for body in _bodies_of(path, plugins)]
+    if not bodies:
+        raise CommandError(f"Error! No service is defined in: {', '.join(paths)}")
+    return bodies
 
 
 def _bodies_of(path: Path, plugins: Plugins) -> list[dict[str, Any]]:

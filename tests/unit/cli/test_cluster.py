@@ -575,7 +575,8 @@ def test_a_signal_ends_exec_and_its_session(agent: AgentProcess, number: signal.
 
 def test_exec_without_matching_nodes(registry: RunCommand) -> None:
     done = registry("exec", "-wait=100ms", "-wait-repl=0s", "-service=^none$", "true")
-    assert done == (0, "0 / 0 node(s) completed / acknowledged\n", "")
+    assert done[:2] == (2, "0 / 0 node(s) completed / acknowledged\n")
+    assert done.err.startswith("No node ran the command")
 
 
 @pytest.mark.parametrize(

@@ -201,19 +201,17 @@ def test_locks(registry: RunCommand, agent: AgentProcess) -> None:
         pytest.param(b"aGVs\r\nbG8=", "hello", None, id="line-end-inside"),
         pytest.param(b"", "", None, id="nothing"),
         pytest.param(b"?", "", 0, id="no-base64"),
-        pytest.param(b"aGVsb", "hel", 4, id="cut"),
-        pytest.param(b"aGVsbG8=aGVs", "hello", 8, id="goes-on"),
+        pytest.param(b"aGVsb", "", 4, id="cut"),
+        pytest.param(b"aGVsbG8=aGVs", "", 8, id="goes-on"),
     ],
 )
-def test_the_valid_part_of_base64_is_written(
+def test_only_valid_base64_is_written(
     registry: RunCommand, data: bytes, value: str, at: int | None
 ) -> None:
     done = registry("kv", "put", "-base64", "k/a", "-", stdin=data)
-    assert (done.status, done.out) == (0, "Success! Data written to: k/a\n")
-    message = f"illegal base64 data at input byte {at}"
-    expected = "" if at is None else f"Error! Cannot base 64 decode data: {message}\n"
-    assert done.err == expected
-    assert registry("kv", "get", "k/a").out == f"{value}\n"
+    error = f"Error! Cannot base 64 decode data: illegal base64 data at input byte {at}\n"
+    assert done == ((0, "Success! Data written to: k/a\n", "") if at is None else (1, "", error))
+    assert registry("kv", "get", "k/a").out == (f"{value}\n" if at is None else "")
 
 
 def test_keys_with_a_double_slash(registry: RunCommand, agent: AgentProcess) -> None:

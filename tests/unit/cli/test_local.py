@@ -298,9 +298,7 @@ def test_services_from_a_directory(registry: RunCommand, tmp_path: Path) -> None
     (tmp_path / "d" / "a.hcl").write_text('service { name = "s-da" }')
     (tmp_path / "d" / "notes.txt").write_text("not read")
     (tmp_path / "d" / "c.json").write_text('{"service": {"port": 1}}')
-    assert registry("services", "deregister", "d").out == (
-        "Deregistered service: s-da\nDeregistered service: s-db\n"
-    )
+    assert registry("services", "deregister", "d").err.endswith("with the ID: s-da, s-db\n")
     (tmp_path / "d" / "c.json").unlink()
     assert registry("services", "register", "-id=of-no-use", "d").out == (
         "Registered service: s-da\nRegistered service: s-db\n"
@@ -339,10 +337,10 @@ def test_catalog(registry: RunCommand, agent: AgentProcess) -> None:
     assert 'Missing "=" value' in registry("catalog", "nodes", "-node-meta=x").err
 
 
-def test_catalog_datacenters_returns_0_after_an_error(cli: RunCommand, stub: Stub) -> None:
+def test_catalog_datacenters_fails_after_an_error(cli: RunCommand, stub: Stub) -> None:
     stub.answer("GET /v1/catalog/datacenters", b"no", status=500)
     message = "Error listing datacenters: Unexpected response code: 500 (no)\n"
-    assert cli("catalog", "datacenters") == (0, "", message)
+    assert cli("catalog", "datacenters") == (1, "", message)
 
 
 # maint
