@@ -18,6 +18,7 @@ from registry.connector import AgentUnreachable, Connector, Settings, environmen
 from registry.errors import RegistryError, Rejected, RemoteProtocolError
 from registry.event_stream import StreamEvent, read_events
 from registry.values.paths import key_path
+from registry.values.retries import retry_pause_s
 
 __all__ = [
     "AgentUnreachable",
@@ -27,6 +28,7 @@ __all__ = [
     "Settings",
     "environment",
     "key_path",
+    "retry_pause_s",
 ]
 
 #: How long `follow` waits for a change before it asks again, and the extra time that it allows for
@@ -36,9 +38,6 @@ FOLLOW_S, FOLLOW_MARGIN_S = 300, 30
 
 #: `events` reconnects if a connection is silent for this long. Agents send something every 15 s.
 EVENTS_TIMEOUT_S = 60
-
-#: Pause of `follow` and `events` after a failure, doubled with each further one in a row.
-RETRY_S, RETRY_S_MAX = 0.1, 10.0
 
 _DENIED = "x-registry-denied"
 _FILTERED = "x-consul-results-filtered-by-acls"
@@ -282,7 +281,7 @@ def _pause_after(
     """Sleep before the next attempt. Raises `problem` if a retry cannot help."""
     if isinstance(problem, ApiError) and not problem.is_transient:
         raise problem
-    pause_s = min(RETRY_S * 2.0 ** min(failures, 32), RETRY_S_MAX)
+    pause_s = retry_pause_s(failures)
     if on_failure is not None:
         on_failure(problem, pause_s)
     time.sleep(pause_s)

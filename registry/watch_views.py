@@ -1,7 +1,7 @@
 """The types of watches, and the data that their handlers get.
 
 Handlers get the objects of the HTTP API as Consul's Go client encodes them; only the differences
-are described here. All functions are pure and work on parsed JSON; the command line and the agent
+are described here. All functions work on parsed JSON; the command line and the agent
 share them. Source: the API documentation, and recorded output of `watch`.
 """
 
@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import json
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from registry.values.paths import key_path
 
-#: Pause after n failures in a row: n * n times the first value, up to the second.
-RETRY_S, RETRY_S_MAX = 5.0, 180.0
+#: Event ids that a watch remembers: more than an agent lists, and than gossip can send again.
+_SEEN_EVENTS_MAX = 2048
 
 
 class WatchType(NamedTuple):
@@ -88,10 +89,6 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     }
 
 
-def retry_pause_s(failures: int) -> float:
-    return min(RETRY_S * failures**2, RETRY_S_MAX)
-
-
 def view(kind: str, answer: Any) -> Any:
     """The data for the handler, from the endpoint's JSON (None for a 404)."""
     match kind:
@@ -136,12 +133,19 @@ def event_index(event_id: str) -> int:
     return (number >> 64) ^ (number & (1 << 64) - 1)
 
 
-def new_events(events: Sequence[Mapping[str, Any]], seen_index: int) -> list[Mapping[str, Any]]:
-    """The events after the one with index `seen_index`; all if that one is not in the list."""
-    for position, event in enumerate(events):
-        if event_index(event["ID"]) == seen_index:
-            return list(events[position + 1 :])
-    return list(events)
+class SeenEvents:
+    """The ids of the latest events that a watch must not pass to its handler again."""
+
+    def __init__(self, ids: Iterable[str] = ()) -> None:
+        self._ids = dict.fromkeys(ids)
+
+    def take_new(self, events: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+        """Return the events that were not seen before. They count as seen from now on."""
+        new = [event for event in events if event["ID"] not in self._ids]
+        self._ids.update(dict.fromkeys(event["ID"] for event in new))
+        for oldest in list(islice(self._ids, max(0, len(self._ids) - _SEEN_EVENTS_MAX))):
+            del self._ids[oldest]
+        return new
 
 
 #: Characters that Go's JSON encoder escapes although JSON does not require it.

@@ -85,6 +85,7 @@ class ClientBackend:
         self.limit = RateLimit(rate, burst, time.monotonic)
         self._changed = asyncio.Event()
         self._gossip_servers: Sequence[str] = ()
+        self._has_alive = False
 
     async def run(self) -> None:
         """Maintain connections and change servers at intervals, until cancelled."""
@@ -94,13 +95,13 @@ class ClientBackend:
                 await asyncio.sleep(self._random.uniform(*REBALANCE_S))
                 self.servers.rebalance()
 
-    def set_servers(self, addresses: Sequence[str]) -> None:
+    def set_servers(self, addresses: Sequence[str], failed: Sequence[str] = ()) -> None:
         """Set the addresses ("ip:port" for RPC) of the servers that gossip reports as alive.
 
         Call this after every change. Servers that we are connected to stay in the list until the
-        connection is lost, in case gossip is wrong.
+        connection is lost, in case gossip is wrong. The `failed` ones are tried if none is alive.
         """
-        self._gossip_servers = addresses
+        self._gossip_servers, self._has_alive = addresses or failed, bool(addresses)
         self._update()
 
     def _update(self) -> None:
@@ -134,10 +135,12 @@ class ClientBackend:
         return await self.ask(QueryCall(query=query, options=options), token)
 
     def statistics(self) -> dict[str, dict[str, str]]:
+        servers = self.servers.servers
+        known = len(servers) if self._has_alive else sum(map(self._pool.is_connected, servers))
         return {
             "consul": {
                 "acl": "disabled",
-                "known_servers": str(len(self.servers)),
+                "known_servers": str(known),
                 "server": "false",
             }
         }

@@ -260,7 +260,7 @@ class AgentNode:
             self.tokens.listeners.append(sync.trigger_full)
             if isinstance(role, ServerRole) and role.server.secondary is not None:
                 role.server.secondary.replication_token = lambda: self.tokens.replication
-        watches = Watches(facade, self._front_ends.render_watch)
+        watches = Watches(facade, self._front_ends.render_watch, self.data_dir)
         faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = StandingTasks(partial(feed, self._metrics))
         metrics_feed.replace(self._metrics_sinks())

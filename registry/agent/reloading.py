@@ -91,9 +91,8 @@ class Reloader:
     async def reload(self, *, only_if_changed: bool = False) -> ReloadReport:
         """Read the configuration again and apply the changes that need no restart.
 
-        A requested reload renews certificates and runs every watch handler again. A reload after an
-        edit (`only_if_changed`) leaves alone what has not changed. Raises `ConfigError` that names
-        file, line and key; then nothing has changed.
+        A requested reload also renews certificates; one after an edit (`only_if_changed`) does not.
+        Raises `ConfigError` that names file, line and key; then nothing has changed.
         """
         async with self._reloading:
             before = self._plugins.settings

@@ -55,6 +55,7 @@ from registry.values.members import Member, MemberStatus
 if TYPE_CHECKING:
     from registry.agent.client_backend import ClientBackend
     from registry.server.access.gate import Gate
+from registry.values.retries import OUTAGE_S_MAX
 
 logger = logging.getLogger("registry.agent")
 
@@ -141,7 +142,7 @@ class ClientRole(AgentRole):
         self.backend = self.datacenters = ClientBackend(
             Pool(
                 Hello(datacenter=config.datacenter, node=config.node_name),
-                RpcPoolSettings(security=self.security),
+                RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
             ),
             hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
             rate=config.limits.rpc_rate,
@@ -173,13 +174,16 @@ class ClientRole(AgentRole):
         if self._pools is None:
             return
         members = self._pools.members()
+        servers = servers_of(members, self._datacenter)
         # A server may refute a forced leave, and no event reports that it is alive again.
         alive = [
-            server.rpc_address
-            for server in servers_of(members, self._datacenter)
-            if server.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
+            each for each in servers if each.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         ]
-        self.backend.set_servers(alive)
+        # After a long outage, gossip needs up to half a minute to find the servers again.
+        failed = [each for each in servers if each.status is MemberStatus.FAILED]
+        self.backend.set_servers(
+            [each.rpc_address for each in alive], [each.rpc_address for each in failed]
+        )
         if self._is_open_unreported and any(
             member.tags.get("acls", "0") != "0" and server_of(member) for member in members
         ):

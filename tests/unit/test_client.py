@@ -517,7 +517,7 @@ def test_follow_retries_after_failures(monkeypatch: pytest.MonkeyPatch) -> None:
         seen.extend(answer.index for answer in followed)
     assert seen == [7, 3, 9, 2, 2]
     assert asked == [None, 7, 7, None, None, 3, 9, None, 2]
-    assert pauses == [0.1, 0.2]
+    assert pauses == pytest.approx([0.075, 0.15], rel=1 / 3)
 
 
 def test_events_continue_after_failures(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -549,7 +549,7 @@ def test_events_continue_after_failures(monkeypatch: pytest.MonkeyPatch) -> None
         seen.extend((event.kind, event.id) for event in events)
     assert seen == [("change", ""), ("ready", "7-c"), ("change", ""), ("ready", "9-c")]
     assert asked == [None, "7-c", "7-c", "9-c"]
-    assert pauses == [0.1, 0.2, 0.1]
+    assert pauses == pytest.approx([0.075, 0.15, 0.075], rel=1 / 3)
 
 
 def _answer(index: int) -> Response:

@@ -12,12 +12,12 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from registry.client import Client, Response, Settings, key_path
+from registry.client import ApiError, Client, Response, Settings, key_path, retry_pause_s
 from registry.errors import RegistryError
 from registry.hooks import CliCommand
 
@@ -26,8 +26,6 @@ from .supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
 #: How long one request waits for a change, and how much longer until it times out.
 WAIT_S = 300
 ANSWER_S = 60
-#: Pauses after failed requests.
-RETRY_S, RETRY_S_MAX = 1.0, 30.0
 
 FORMAT_NAMES = ("json", "yaml", "env", "properties")
 
@@ -219,7 +217,7 @@ def follow(source: Source, events: Events, settle_s: float) -> None:
 
     Retry failed requests forever: meanwhile the program keeps its last configuration.
     """
-    pauses, reported = _pauses(), ""
+    failures, reported = 0, ""
     while True:
         try:
             response = source.get(wait_s=WAIT_S, known=True)
@@ -230,9 +228,11 @@ def follow(source: Source, events: Events, settle_s: float) -> None:
                 reported = str(problem)
                 _say(f"the program keeps its current configuration: {reported}")
             if not isinstance(problem, Unusable):
-                time.sleep(next(pauses))
+                failures += 1
+                is_outage = not isinstance(problem, ApiError) or problem.is_transient
+                time.sleep(retry_pause_s(failures, is_outage=is_outage))
             continue
-        pauses, reported = _pauses(), ""
+        failures, reported = 0, ""
 
 
 def _settled(source: Source, response: Response, settle_s: float) -> Response:
@@ -243,13 +243,6 @@ def _settled(source: Source, response: Response, settle_s: float) -> Response:
         if later.status == 304:
             return response
         response = later
-
-
-def _pauses() -> Iterator[float]:
-    pause = RETRY_S
-    while True:
-        yield pause
-        pause = min(pause * 2, RETRY_S_MAX)
 
 
 def variables_of(response: Response) -> dict[str, str]:

@@ -197,7 +197,7 @@ def test_follow_reports_stable_changes(
     server: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     # longer than the test, so that it does not retry
-    monkeypatch.setattr(commands, "RETRY_S", 60.0)
+    monkeypatch.setattr(commands, "retry_pause_s", lambda *_, **__: 60.0)
     source = Source(arguments(server, 1, "-profile=prod"), {"format": "env"})
     server.answers = [
         (200, 5, "a", "A=1\n"),

@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx
 
-from registry.client import key_path
+from registry.client import key_path, retry_pause_s
 from registry.errors import PermissionDenied, RegistryError
 from registry.hooks import KvWrite, PluginContext, WriteRefused
 
@@ -22,9 +22,6 @@ LOADING_S = 1.5
 
 #: How long one request waits for a change of the schemas.
 WAIT = "5m"
-
-#: Pauses after failed requests.
-RETRY_S, RETRY_S_MAX = 0.2, 10.0
 
 
 class WriteValidator:
@@ -77,8 +74,8 @@ class WriteValidator:
     async def _follow(
         self, context: PluginContext, configured: Mapping[str, Schema], keys: str
     ) -> None:
-        index, pause = 0, RETRY_S
         path = key_path("/v1/kv", keys)
+        index, failures = 0, 0
         token = context.settings.token
         headers = {"x-consul-token": token or "anonymous"}
         while True:
@@ -99,10 +96,11 @@ class WriteValidator:
                     index = 0
                     context.logger.error("the setting `token` must allow reading keys=%s", keys)
                 context.logger.debug("schemas cannot be read error=%s", problem)
-                await asyncio.sleep(pause)
-                pause = min(pause * 2, RETRY_S_MAX)
+                failures += 1
+                is_outage = not isinstance(problem, PermissionDenied)
+                await asyncio.sleep(retry_pause_s(failures, is_outage=is_outage))
                 continue
-            pause = RETRY_S
+            failures = 0
             self._set_table(Table(configured, stored, keys))
             # A lower index means that the state was replaced: start without an index.
             index = found if found >= index else 0

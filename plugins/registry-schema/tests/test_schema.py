@@ -243,7 +243,7 @@ async def refused(validator: WriteValidator, key: str, value: bytes) -> str:
 async def test_schemas_in_the_kv_store_are_followed(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(following, "RETRY_S", 0.0)
+    monkeypatch.setattr(following, "retry_pause_s", lambda *_, **__: 0.0)
     store, validator = Store(), WriteValidator()
     async with store.client, asyncio.TaskGroup() as group:
         context = FakeContext(store, group, prefixes={"n/": DIGITS}, keys="s/").as_context()

@@ -19,18 +19,17 @@ from registry.agent.access.revocation import until_rights_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
 from registry.agent.local.records import LocalCheck
-from registry.errors import RegistryError
+from registry.errors import RegistryError, Unavailable
 from registry.hooks import CheckField, CheckResult, CheckType
 from registry.state.base import ReadOptions
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
+from registry.values.retries import retry_pause_s
 
 if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
 
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000
-#: Pause after the first failed read; doubled after each further one, up to the maximum.
-RETRY_SECONDS, RETRY_SECONDS_MAX = 1.0, 60.0
 
 
 class AliasRunner(BoundRunner):
@@ -61,14 +60,16 @@ class AliasRunner(BoundRunner):
             await self._follow_catalog(report)
 
     async def _follow_local(self, report: Report) -> None:
+        failures = 0
         while True:
             agent = self._agent()
             try:
                 rights = await agent.rights() if agent else ALL_RIGHTS
             except RegistryError as problem:
-                report(_failure(problem))
-                await pause(self.context.clock, RETRY_SECONDS_MAX)
+                failures += 1
+                await self._fail(report, problem, failures)
                 continue
+            failures = 0
             with self.context.local.waiting(self.definition.alias_service) as waiter:
                 report(self._local_result(rights))
                 async with until_rights_change(agent, rights) if agent else nullcontext():
@@ -90,10 +91,14 @@ class AliasRunner(BoundRunner):
                 failures = 0
                 report(result)
             except RegistryError as problem:
-                report(_failure(problem))
-                index = 0
-                await pause(self.context.clock, min(RETRY_SECONDS * 2**failures, RETRY_SECONDS_MAX))
-                failures += 1
+                index, failures = 0, failures + 1
+                await self._fail(report, problem, failures)
+
+    async def _fail(self, report: Report, error: RegistryError, failures: int) -> None:
+        """Report the error, and wait until the next attempt."""
+        report(CheckResult(CRITICAL, f"Failure checking aliased node or service: {error}"))
+        context, is_outage = self.context, isinstance(error, Unavailable)
+        await pause(context.clock, retry_pause_s(failures, context.rng, is_outage=is_outage))
 
     async def _remote_result(self, index: int) -> tuple[int, CheckResult]:
         """Wait for a state newer than `index`. Returns the index of that state, and the result."""
@@ -125,10 +130,6 @@ class AliasRunner(BoundRunner):
         own = self.context.check_id if node == self.context.node_name else ""
         others = (check for check in checks if check.check_id != own)
         return worst([check for check in others if check.service_id in ("", service_id)])
-
-
-def _failure(problem: RegistryError) -> CheckResult:
-    return CheckResult(CRITICAL, f"Failure checking aliased node or service: {problem}")
 
 
 def worst(checks: list[LocalCheck | Check]) -> CheckResult:

@@ -10,9 +10,10 @@ those of plugins may also implement these protocols, which the agent detects:
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from registry.agent.clock import Clock
@@ -70,6 +71,7 @@ class CheckContext:
     #: Returns the agent with a token, or with the default token for "". None: no access control.
     acting_as: Callable[[str], AgentFacade] | None = None
     is_from_file: bool = False
+    rng: random.Random = field(default_factory=random.Random)
 
 
 @runtime_checkable

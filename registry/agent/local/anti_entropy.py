@@ -32,22 +32,19 @@ from registry.agent.local.orders import Orders
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.config.values import AgentConfig
-from registry.errors import PermissionDenied, RegistryError, Rejected
+from registry.errors import PermissionDenied, RegistryError, Rejected, Unavailable
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.values.catalog import SERF_CHECK_ID, SERVERS_SERVICE_ID, Check, Node, Service, Weights
 from registry.values.durations import SECOND
+from registry.values.retries import retry_pause_s
 
 logger = logging.getLogger("registry.agent")
 
 CatalogWrite = Callable[[], Awaitable[None]]
 
-#: Pause after a failed sync, doubled with each further failure. It starts short because the usual
-#: failure is an election, which is over in a second. It ends long because a thousand agents must
-#: not add load to an outage.
-RETRY_S, RETRY_S_MAX = 0.25, 15.0
 #: Time from a denial to the next full sync, doubled while denials continue. It starts short because
 #: tokens are often created a moment after the agent has started.
 AFTER_DENIAL_S, AFTER_DENIAL_S_MAX = 1.0, 120.0
@@ -147,14 +144,17 @@ class AntiEntropy:
 
     async def run(self) -> None:
         """Sync after changes and at intervals until cancelled."""
+        logged = ""
         while True:
             try:
                 await self._sync_due()
-                self._failures = 0
-            except RegistryError as problem:
+                self._failures, logged = 0, ""
+            except RegistryError as error:
                 self._failures += 1
-                logger.warning("failed to sync, will try again: error=%s", problem)
-                await self._back_off()
+                if logged != str(error):
+                    logged = str(error)
+                    logger.warning("failed to sync, will try again: error=%s", error)
+                await self._back_off(is_outage=isinstance(error, Unavailable))
                 continue
             await self._wakeup.wait(max(0.0, self._full_due - self._clock.monotonic()))
 
@@ -173,10 +173,10 @@ class AntiEntropy:
         else:
             await self.sync_changes()
 
-    async def _back_off(self) -> None:
+    async def _back_off(self, *, is_outage: bool) -> None:
         """Wait before the next attempt. `trigger_full` ends the wait, other changes do not."""
-        longest = min(RETRY_S * 2 ** (self._failures - 1), RETRY_S_MAX)
-        until = self._clock.monotonic() + longest * self._chance.uniform(1.0, 2.0)
+        pause_s = retry_pause_s(self._failures, self._chance, is_outage=is_outage)
+        until = self._clock.monotonic() + pause_s
         while self._failures and (left := until - self._clock.monotonic()) > 0:
             await self._wakeup.wait(left)
 

@@ -462,6 +462,7 @@ class LocalState:
                     http=self.http_clients,
                     acting_as=self.acting_as,
                     is_from_file=check.source == FROM_FILE,
+                    rng=self.chance,
                 )
             )
         if isinstance(runner, TtlRunner):

@@ -7,20 +7,25 @@ and changes during a call are merged into the next result.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from registry.agent.clock import pause
 from registry.agent.facade import AgentFacade
+from registry.agent.watches.handled_events import HandledEvents
 from registry.agent.watches.handlers import HttpHandler, make_handler
 from registry.agent.watches.sources import results
 from registry.config.definitions import WatchDefinition
-from registry.errors import RegistryError
+from registry.errors import RegistryError, Unavailable
 from registry.server.standing_tasks import StandingTasks
-from registry.watch_views import retry_pause_s
+from registry.values.retries import retry_pause_s
+from registry.watch_views import SeenEvents
 
 logger = logging.getLogger("registry.agent")
 
@@ -28,11 +33,14 @@ logger = logging.getLogger("registry.agent")
 Render = Callable[[str, Any], bytes]
 
 
-class Watch(msgspec.Struct, frozen=True, eq=False):
-    """A valid watch with its handler."""
+@dataclass(eq=False, slots=True)
+class Watch:
+    """A valid watch with its handler, and what the handler has received."""
 
     definition: WatchDefinition
     handle: Callable[[int, bytes], Awaitable[None]]
+    last_data: bytes | None = None
+    seen_events: SeenEvents = field(default_factory=SeenEvents)
 
 
 class Watches:
@@ -41,30 +49,57 @@ class Watches:
     Use: call `replace(definitions)` at any time, also before `run`; `await run()` in a task.
     """
 
-    def __init__(self, facade: AgentFacade, render: Render) -> None:
+    def __init__(self, facade: AgentFacade, render: Render, data_dir: Path | None = None) -> None:
         self._facade = facade
         self._render = render
         self._tasks = StandingTasks(self._follow)
-        self._watches: list[Watch] = []
+        self._watches: dict[str, Watch] = {}
+        self._has_begun = False
+        self._handled = HandledEvents(data_dir)
         self._default_token = facade.tokens.default
         facade.tokens.listeners.append(self._use_default_token)
 
     def replace(self, definitions: Iterable[WatchDefinition]) -> None:
-        """Replace all watches. Each new one calls its handler with the current state.
+        """Run these watches. Unchanged ones go on; new ones call their handler at once.
 
         Raises `ConfigError` if a definition is invalid; then the old watches keep running.
         """
-        self._start(self.prepare(definitions))
+        watches: dict[str, Watch] = {}
+        equals: Counter[bytes] = Counter()
+        old_events = self._old_events()
+        for new in self.prepare(definitions):
+            encoded = msgspec.json.encode(new.definition, order="deterministic")
+            equals[encoded] += 1
+            name = f"{equals[encoded]} {encoded.decode()}"
+            new.seen_events = SeenEvents(old_events if new.definition.type == "event" else ())
+            watches[name] = self._watches.get(name, new)
+            watches[name].handle = new.handle  # its plugin may have new settings
+        self._has_begun = True
+        self._start(watches)
+
+    def _old_events(self) -> list[str]:
+        """Return the ids that a new watch skips: all but those that still wait for a handler."""
+        definitions = (watch.definition for watch in self._watches.values())
+        names = {each.name for each in definitions if each.type == "event"}
+        listed = self._facade.events.list() if self._has_begun and "" not in names else ()
+        unwatched = (event.id for event in listed if event.name not in names)
+        return [*self._handled.ids, *unwatched]
 
     def _use_default_token(self) -> None:
         """Restart the watches without a token of their own if the default token has changed."""
-        if self._default_token != self._facade.tokens.default:
-            self._default_token = self._facade.tokens.default
-            self._start([each if each.definition.token else copy(each) for each in self._watches])
+        if self._default_token == self._facade.tokens.default:
+            return
+        self._default_token = self._facade.tokens.default
+        self._start(
+            {
+                name: watch if watch.definition.token else copy(watch)
+                for name, watch in self._watches.items()
+            }
+        )
 
-    def _start(self, watches: list[Watch]) -> None:
+    def _start(self, watches: dict[str, Watch]) -> None:
         self._watches = watches
-        self._tasks.replace({str(number): watch for number, watch in enumerate(watches)})
+        self._tasks.replace(watches)
 
     def prepare(self, definitions: Iterable[WatchDefinition]) -> list[Watch]:
         """Create watches without running them. Raises `ConfigError`."""
@@ -85,19 +120,28 @@ class Watches:
         await self._tasks.run()
 
     async def _follow(self, watch: Watch) -> None:
-        kind, failures, last = watch.definition.type, 0, None
+        kind, local, failures, logged = watch.definition.type, self._facade.local, 0, ""
         while True:
             try:
                 async for index, value in results(watch.definition, self._facade):
-                    data, failures = self._render(kind, value), 0
-                    if data != last:
-                        last = data
+                    failures, logged = 0, ""
+                    if kind == "event":
+                        await self._handle_events(watch, index, value)
+                    elif (data := self._render(kind, value)) != watch.last_data:
                         await self._call_handler(watch, index, data)
-            except RegistryError as problem:
+            except RegistryError as error:
                 failures += 1
-                seconds = retry_pause_s(failures)
-                logger.error("Watch errored: type=%s error=%s retry=%ds", kind, problem, seconds)
-                await pause(self._facade.local.clock, seconds)
+                if logged != str(error):
+                    logged = str(error)
+                    logger.error("Watch errored, retrying: type=%s error=%s", kind, error)
+                is_outage = isinstance(error, Unavailable)
+                await pause(local.clock, retry_pause_s(failures, local.chance, is_outage=is_outage))
+
+    async def _handle_events(self, watch: Watch, index: int, listed: list[dict[str, Any]]) -> None:
+        new = watch.seen_events.take_new(listed)
+        if new or watch.last_data is None:
+            await self._handled.add(event["ID"] for event in new)
+            await self._call_handler(watch, index, self._render("event", new))
 
     async def _call_handler(self, watch: Watch, index: int, data: bytes) -> None:
         try:
@@ -107,3 +151,4 @@ class Watches:
             logger.error("watch handler failed: type=%s error=%s", watch.definition.type, problem)
         except Exception:
             logger.exception("watch handler failed: type=%s", watch.definition.type)
+        watch.last_data = data

@@ -20,7 +20,7 @@ from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceH
 from registry.state.catalog.queries import ListNodes, ListServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
-from registry.watch_views import event_index, new_events
+from registry.watch_views import event_index
 
 #: Time limit of one blocking read; without a change it is repeated, which costs one message.
 WAIT_S = 300.0
@@ -71,7 +71,7 @@ async def _blocking_reads(facade: AgentFacade, watch: WatchDefinition) -> Result
 
 
 async def _events(facade: AgentFacade, name: str) -> Results:
-    """Yield user events with this name, or all: first the stored ones, then new ones."""
+    """Yield the stored user events with this name, or all, whenever there is a new one."""
     seen, events = None, facade.events
     while True:
         rights = await facade.rights()
@@ -81,7 +81,7 @@ async def _events(facade: AgentFacade, name: str) -> Results:
             async with until_rights_change(facade, rights):
                 await events.wait(WAIT_S)
         else:
-            yield last, new_events([event.to_api() for event in found], seen or 0)
+            yield last, [event.to_api() for event in found]
             seen = last
 
 

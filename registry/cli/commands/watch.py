@@ -21,18 +21,11 @@ from registry.cli.command import (
 )
 from registry.cli.output import say_now, warn
 from registry.cli.processes import ended_by_signals, exit_text, start_error
-from registry.client import AgentUnreachable, Response
+from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
 from registry.goflags import BOOLEANS, Flag, switch
-from registry.watch_views import (
-    WATCH_TYPES,
-    encode,
-    endpoint,
-    new_events,
-    retry_pause_s,
-    view,
-    watch_error,
-)
+from registry.values.retries import retry_pause_s
+from registry.watch_views import WATCH_TYPES, SeenEvents, encode, endpoint, view, watch_error
 
 #: Types with these prefixes work only in the configuration of an agent.
 _AGENTS_OWN = ("connect_", "agent_")
@@ -65,6 +58,7 @@ _FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "s
 def watch(call: Invocation) -> None:
     """Prints a view of the registry once, or runs a program now and on each change, with
     the view as JSON on its standard input and the index in CONSUL_INDEX and REGISTRY_INDEX.
+    For type event, the first run gets an empty list, and later runs get the new events.
 
     $ registry watch -type=key -key=app/port
     $ registry watch -type=service -service=web ./reload-proxy
@@ -105,7 +99,7 @@ def _watch_view(call: Invocation) -> None:
         else:
             with fails_as(QUERY_FAILED):
                 answer = _ask(call, path, parameters, 0)
-            print(encode(_data(kind, answer, 0), indent=4))
+            print(encode(_data(kind, answer), indent=4))
 
 
 def _stream(call: Invocation) -> None:
@@ -120,11 +114,17 @@ def _stream(call: Invocation) -> None:
 
 
 def _follow_changes(call: Invocation) -> None:
-    def failed(problem: RegistryError, pause_s: float) -> None:
-        warn(f"Watch errored, retrying in {pause_s:.1f} s: {problem}")
+    warned = ""
+
+    def failed(error: RegistryError, pause_s: float) -> None:
+        nonlocal warned
+        if warned != str(error):
+            warned = str(error)
+            warn(f"Watch errored, retrying: {error}")
 
     pending: list[str] = []
     for event in call.client.events(call["topic"], on_failure=failed):
+        warned = ""
         if event.kind == "problem":
             warn(f"Watch waits: {event.data['Text']}")
         elif event.kind != "ready":
@@ -142,30 +142,32 @@ def _ask(call: Invocation, path: str, parameters: dict[str, Any], index: int) ->
     return call.client.get(path, {**parameters, "index": index or None}, accept=(200, 404))
 
 
-def _data(kind: str, answer: Response, seen_index: int) -> Any:
-    found = answer.json() if answer.status == 200 else None
-    if kind == "event" and seen_index:
-        found = new_events(found or [], seen_index)
-    return view(kind, found)
+def _data(kind: str, answer: Response) -> Any:
+    return view(kind, answer.json() if answer.status == 200 else None)
 
 
 def _run_on_change(call: Invocation, kind: str, path: str, parameters: dict[str, Any]) -> None:
-    index, failures, last = 0, 0, None
+    index, failures, last, warned = 0, 0, None, ""
+    seen_events = SeenEvents()
     while True:
         try:
             answer = _ask(call, path, parameters, index)
-        except RegistryError as problem:
-            if last is None and isinstance(problem, AgentUnreachable):
-                raise CommandError(f"{QUERY_FAILED}: {problem}") from problem
+        except RegistryError as error:
+            if last is None and isinstance(error, AgentUnreachable):
+                raise CommandError(f"{QUERY_FAILED}: {error}") from error
+            if warned != str(error):
+                warned = str(error)
+                warn(f"Watch errored, retrying: {error}")
             failures += 1
-            pause = retry_pause_s(failures)
-            warn(f"Watch errored, retrying in {pause:.0f} s: {problem}")
-            time.sleep(pause)
-            if kind != "event":
-                index = 0  # the agent may have restarted with other indexes
+            is_outage = not isinstance(error, ApiError) or error.is_transient
+            time.sleep(retry_pause_s(failures, is_outage=is_outage))
+            index = 0  # the agent may have restarted with other indexes
             continue
-        failures = 0
-        data = _data(kind, answer, index)
+        failures, warned = 0, ""
+        data = _data(kind, answer)
+        if kind == "event":
+            new = seen_events.take_new(data)
+            data = [] if last is None else new  # an earlier command may have handled the old ones
         # If the index went back, the whole state was replaced: start from the beginning.
         went_back = answer.index < index and kind != "event"
         index = 0 if went_back else max(1, answer.index)  # 0 would not wait

@@ -105,6 +105,7 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     """List the latest events that this agent has received."""
     name, events = _NAME.of(request), request.agent.events
     deadline = time.monotonic() + request.options.wait_ms / 1000
+    has_waited = False
     while True:
         rights = await request.agent.rights()
         shown = FilteringRights(rights)
@@ -113,6 +114,8 @@ async def list_events(request: ApiRequest) -> ApiResponse:
         found = [each for each in events.list(name) if shown.allows("event", each.name, "read")]
         index = (event_index(found[-1].id) if found else 0) or 1
         left = deadline - time.monotonic()
+        if has_waited and not found and not events.list(name):
+            index = request.options.min_index  # events with other names have pushed these out
         # Block while the index *equals* the given one: event indexes have no order.
         if index != request.options.min_index or left <= 0:
             response = json_response([event.to_api() for event in found])
@@ -121,3 +124,4 @@ async def list_events(request: ApiRequest) -> ApiResponse:
             return response
         async with until_rights_change(request.agent, rights):
             await events.wait(left)
+        has_waited = True

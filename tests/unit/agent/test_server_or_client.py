@@ -24,7 +24,7 @@ async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCapture
 
 @pytest.mark.parametrize(
     ("status", "count"),
-    [(MemberStatus.LEAVING, 1), (MemberStatus.LEFT, 0), (MemberStatus.FAILED, 0)],
+    [(MemberStatus.LEAVING, 1), (MemberStatus.LEFT, 0), (MemberStatus.FAILED, 1)],
     ids=["leaving", "left", "failed"],
 )
 def test_a_client_keeps_a_server_that_may_refute_its_leave(

@@ -446,6 +446,15 @@ def test_watch_runs_a_program_on_each_change(agent: AgentProcess) -> None:
     assert (process.returncode, err) == (0, "")
 
 
+def test_watch_passes_no_event_from_before_its_start(agent: AgentProcess) -> None:
+    agent.client.put("/v1/event/fire/deploy", body=b"old")
+    with command_process(agent, "watch", "-type=event", "-name=deploy", "cat") as process:
+        assert process.stdout is not None
+        assert process.stdout.readline() == "[]\n"
+        fired = agent.client.put("/v1/event/fire/deploy", body=b"new").json()
+        assert [each["ID"] for each in json.loads(process.stdout.readline())] == [fired["ID"]]
+
+
 def test_watch_prints_a_stream_of_changes(agent: AgentProcess) -> None:
     agent.client.kv_put("stream/a", b"one")
     words = ("watch", "-stream", "-topic=prefix:stream/", "-topic=key:other")

@@ -340,20 +340,20 @@ async def test_full_syncs_run_at_intervals(
         assert list(await catalog.services()) == ["web"]
 
 
-async def test_retries_become_less_frequent(
+async def test_a_sync_follows_soon_after_an_outage(
     local: LocalState, sync: AntiEntropy, catalog: Catalog, clock: ManualClock
 ) -> None:
     catalog.down = True
     await local.add_service(service("web"))
     async with running(local, sync):
         await clock.advance(2)
-        assert 2 <= catalog.tries <= 5
-        await clock.advance(300)
+        assert 2 <= catalog.tries <= 7
+        await clock.advance(100)
         before = catalog.tries
-        await clock.advance(60)
-        assert 2 <= catalog.tries - before <= 4
+        await clock.advance(10)
+        assert catalog.tries - before <= 20
         catalog.down = False
-        await clock.advance(31)
+        await clock.advance(1)
         assert list(await catalog.services()) == ["web"]
 
 

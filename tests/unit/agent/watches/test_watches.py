@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
+from base64 import b64decode
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from registry.agent.facade import AgentFacade
-from registry.agent.gossip.events import AgentEvent
+from registry.agent.gossip.events import EVENTS_KEPT, AgentEvent
 from registry.agent.local.state import LocalState
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.agent.watches.runner import Watches
@@ -32,8 +34,10 @@ class Backend(InstantBackend):
     """Commits writes at once; raises `NoLeader` for reads while `down` is set."""
 
     down = False
+    reads = 0
 
     async def read(self, query: Any, options: ReadOptions) -> Any:
+        self.reads += 1
         if self.down:
             raise NoLeader
         return await super().read(query, options)
@@ -46,6 +50,7 @@ class Recorder:
         self.calls: list[tuple[int, Any]] = []
         self.gate = asyncio.Event()
         self.gate.set()
+        self.called = asyncio.Event()
         self.at_once = self.most_at_once = 0
         self.failure: Exception | None = None
 
@@ -57,6 +62,7 @@ class Recorder:
         self.most_at_once = max(self.most_at_once, self.at_once)
         try:
             self.calls.append((index, json.loads(data)))
+            self.called.set()
             await self.gate.wait()
             if self.failure is not None:
                 raise self.failure
@@ -173,30 +179,17 @@ async def test_changes_during_a_run_are_merged(
     assert recorder.most_at_once == 1
 
 
-async def test_the_pause_between_retries_grows(
-    watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
+@pytest.mark.parametrize("outage_s", [3, 100])
+async def test_the_handler_runs_soon_after_an_outage(
+    watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock, outage_s: int
 ) -> None:
     backend.down = True
     watches.replace([watch("nodes")])
     async with running(watches):
-        # Attempts at 0, 5, 5 + 20, 25 + 45 … seconds.
-        await clock.advance(24)
+        await clock.advance(outage_s)
+        assert backend.reads <= 3 + 2 * outage_s
         backend.down = False
-        await clock.settle()
-        assert recorder.calls == []
         await clock.advance(1)
-        assert recorder.data == [[]]
-
-
-async def test_the_pause_after_failures_has_a_limit(
-    watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
-) -> None:
-    backend.down = True
-    watches.replace([watch("nodes")])
-    async with running(watches):
-        await clock.advance(3600)
-        backend.down = False
-        await clock.advance(180)
         assert recorder.data == [[]]
 
 
@@ -212,17 +205,19 @@ async def test_a_handler_that_fails_does_not_end_the_watch(
     assert len(recorder.calls) == 2
 
 
-async def test_a_reload_runs_every_handler_again(
+async def test_a_reload_runs_only_new_watches(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
-    definitions = [watch("key", key="a"), watch("key", key="b")]
-    watches.replace(definitions)
+    watches.replace([watch("key", key="a"), watch("key", key="b")])
     async with running(watches):
         await clock.settle()
-        assert len(recorder.calls) == 2
-        watches.replace(definitions)
+        recorder.gate.clear()
+        await put(backend, "a", b"0")
         await clock.settle()
-        assert len(recorder.calls) == 4
+        assert (len(recorder.calls), recorder.at_once) == (3, 1)
+        watches.replace([watch("nodes"), watch("key", key="b"), watch("key", key="a")])
+        await clock.settle()
+        assert (recorder.data[3:], recorder.at_once) == ([[]], 2)  # the handler of "a" still runs
         watches.replace([])
         await put(backend, "a", b"1")
         await clock.settle()
@@ -382,6 +377,59 @@ async def test_each_event_is_passed_once(
         ["Mg=="],
         ["Mw=="],
     ]
+
+
+def payloads(recorder: Recorder) -> list[str]:
+    return [b64decode(each["Payload"]).decode() for data in recorder.data for each in data]
+
+
+@pytest.mark.parametrize(
+    "fields", [{"name": "deploy"}, {"name": "deploy", "token": "other"}, {}], ids=str
+)
+async def test_a_reload_passes_no_old_event_and_loses_none(
+    watches: Watches, facade: AgentFacade, recorder: Recorder, clock: ManualClock,
+    fields: dict[str, str],
+) -> None:  # fmt: skip
+    watches.replace([watch("event", name="deploy")])
+    async with running(watches):
+        await facade.events.fire(AgentEvent(id="", name="other", payload=b"unwatched"))
+        await clock.settle()
+        recorder.gate.clear()
+        await facade.events.fire(AgentEvent(id="", name="deploy", payload=b"handled"))
+        await clock.settle()
+        await facade.events.fire(AgentEvent(id="", name="deploy", payload=b"waiting"))
+        watches.replace([watch("event", **fields)])
+        await clock.settle()
+        recorder.gate.set()
+        await clock.settle()
+    assert payloads(recorder) == ["handled", "waiting"]
+
+
+async def test_a_restart_passes_no_event_again(
+    facade: AgentFacade, recorder: Recorder, tmp_path: Path
+) -> None:
+    for count, payload in enumerate((b"before", b"after"), 1):
+        # The list still has the first event, as after a join.
+        await facade.events.fire(AgentEvent(id="", name="deploy", payload=payload))
+        watches = Watches(facade, render_watch, tmp_path)
+        watches.replace([watch("event", name="deploy")])
+        recorder.called.clear()
+        async with running(watches), asyncio.timeout(30):
+            await recorder.called.wait()
+        assert payloads(recorder) == ["before", "after"][:count]
+
+
+async def test_other_events_do_not_call_the_handler(
+    watches: Watches, facade: AgentFacade, recorder: Recorder, clock: ManualClock
+) -> None:
+    await facade.events.fire(AgentEvent(id="", name="deploy"))
+    watches.replace([watch("event", name="deploy")])
+    async with running(watches):
+        await clock.settle()
+        for _ in range(EVENTS_KEPT):
+            await facade.events.fire(AgentEvent(id="", name="other"))
+        await clock.settle()
+    assert len(recorder.calls) == 1
 
 
 async def test_a_service_of_this_agent(
