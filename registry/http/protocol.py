@@ -31,6 +31,7 @@ from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_af
 from registry.http.api import TEXT_TYPE, ApiResponse
 from registry.http.deadlines import Deadlines
 from registry.http.formatting import STATUS_LINES, encode_head
+from registry.http.host_header import host_of
 from registry.http.kept.repeated_writes import RepeatedWrite
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 
@@ -287,7 +288,8 @@ class ApiProtocol(asyncio.Protocol):
         if len(self._headers) > HEADERS_MAX:
             self._reject(431, _HEAD_TOO_LARGE)
         if is_alone and len(self._queue) == 1 and not self._is_parsing and self._farewell is None:
-            self._queue[0].packet = data
+            if "/" not in self._queue[0].headers.get("host", ""):  # only valid on a unix socket
+                self._queue[0].packet = data
         elif (
             exchange := self._receiving
         ) is not None and exchange.body_bytes > exchange.timed_bytes:
@@ -366,9 +368,16 @@ class ApiProtocol(asyncio.Protocol):
         method, version = parser.get_method().decode(), parser.get_http_version()
         if self._farewell is not None or (parser.should_upgrade() and method != "CONNECT"):
             return
+        headers = dict(self._headers)
+        try:
+            if host := host_of(self._url, version, self._headers, is_unix=not self._client[0]):
+                headers["host"] = host
+        except ValueError as error:
+            self._reject(400, f"400 Bad Request: {error}")
+            return
         keep_alive = version == "1.1" and method != "CONNECT" and parser.should_keep_alive()
         self._receiving = _Exchange(
-            method, self._url, version, dict(self._headers), keep_alive, self._expects_continue
+            method, self._url, version, headers, keep_alive, self._expects_continue
         )
         self._queue.append(self._receiving)
         self._head_bytes = 0

@@ -31,6 +31,8 @@ SEED = seed_from("REGISTRY_BAD_INPUT_SEED")
 PATIENCE_S = 20.0
 HOST = b"Host: x\r\n"
 CLOSE = b"Connection: close\r\n"
+GET = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
+PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
 VALUE_BYTES_MAX = 512 * 1024
 
 
@@ -217,7 +219,7 @@ def test_random_bytes(agent: AgentProcess) -> None:
     for number in range(60):
         data = rng.randbytes(rng.randrange(1, 3000))
         if number % 2:
-            data = b"GET /v1/kv/a HTTP/1.1\r\n" + data
+            data = GET + data
         answer = exchange(agent, data, half_close=True)
         assert answer.closed, f"seed {SEED}, number {number}"
         assert answer.status in (0, 400), f"seed {SEED}, number {number}: {answer.raw!r}"
@@ -373,42 +375,39 @@ def test_checks_with_invalid_settings_are_critical(agent: AgentProcess) -> None:
 @pytest.mark.parametrize(
     ("data", "status"),
     [
-        pytest.param(b"PUT /v1/kv/a HTTP/1.1\r\nContent-Length: -5\r\n\r\nabc", 400, id="length"),
+        pytest.param(PUT + b"Content-Length: -5\r\n\r\nabc", 400, id="length"),
         pytest.param(
-            b"PUT /v1/kv/a HTTP/1.1\r\nContent-Length: 3\r\nContent-Length: 4\r\n\r\nabcd",
+            PUT + b"Content-Length: 3\r\nContent-Length: 4\r\n\r\nabcd",
             400,
             id="two lengths",
         ),
         pytest.param(
-            b"PUT /v1/kv/a HTTP/1.1\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n"
-            b"3\r\nabc\r\n0\r\n\r\n",
+            PUT + b"Content-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
             400,
             id="length and chunks",
         ),
         pytest.param(
-            b"PUT /v1/kv/a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\nabc\r\n",
+            PUT + b"Transfer-Encoding: chunked\r\n\r\nzz\r\nabc\r\n",
             400,
             id="chunk size",
         ),
         pytest.param(
-            b"PUT /v1/kv/a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffffff\r\n",
+            PUT + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffffff\r\n",
             400,
             id="chunk beyond every size",
         ),
         pytest.param(
-            b"PUT /v1/kv/a HTTP/1.1\r\n" + CLOSE + b"Content-Length: 99999999999\r\n\r\nabc",
+            PUT + CLOSE + b"Content-Length: 99999999999\r\n\r\nabc",
             413,
             id="too long",
         ),
         pytest.param(b"GET /v1/kv/a HTTP/9.9\r\n\r\n", 400, id="version"),
         pytest.param(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 400, id="HTTP/2"),
         pytest.param(b"\x16\x03\x01\x00\xa5\x01\x00\x00\xa1" + b"x" * 160, 400, id="TLS"),
-        pytest.param(b"GET /v1/kv/a HTTP/1.1\r\nX: a\0b\r\n\r\n", 400, id="zero byte"),
-        pytest.param(b"GET /v1/kv/a HTTP/1.1\r\nX: " + b"y" * 2_000_000, 431, id="giant header"),
+        pytest.param(GET + b"X: a\0b\r\n\r\n", 400, id="zero byte"),
+        pytest.param(GET + b"X: " + b"y" * 2_000_000, 431, id="giant header"),
         pytest.param(b"GET /v1/kv/" + b"y" * 2_000_000, 431, id="giant path"),
-        pytest.param(
-            b"PUT /v1/kv/a HTTP/1.1\r\nContent-Length: 10\r\n\r\nabc", 0, id="half a body"
-        ),
+        pytest.param(PUT + b"Content-Length: 10\r\n\r\nabc", 0, id="half a body"),
         pytest.param(b"GET /v1/st", 0, id="half a head"),
         pytest.param(b"", 0, id="nothing"),
     ],
@@ -457,7 +456,7 @@ def test_pipelined_requests_are_answered_in_order(agent: AgentProcess) -> None:
 
 
 def test_slow_clients_do_not_delay_others(agent: AgentProcess) -> None:
-    pieces = (b"", b"GET /v1/kv/", b"PUT /v1/kv/a HTTP/1.1\r\nContent-Length: 9\r\n\r\na")
+    pieces = (b"", b"GET /v1/kv/", PUT + b"Content-Length: 9\r\n\r\na")
     with ExitStack() as stack:
         for number in range(60):
             slow = stack.enter_context(connect(agent))

@@ -39,7 +39,7 @@ def sends_slowly(target: Target) -> None:
             head = (
                 GET[:-2]
                 if number % 2
-                else b"PUT /v1/kv/slow HTTP/1.1\r\nContent-Length: 99\r\n\r\n"
+                else b"PUT /v1/kv/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 99\r\n\r\n"
             )
             push(each, head, seconds=0.01)
         for _ in range(5):

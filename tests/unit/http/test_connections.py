@@ -249,7 +249,9 @@ async def test_pipelined_requests_may_each_offer_an_upgrade(server: HttpServer) 
 
 
 async def test_thousands_of_offered_upgrades_in_one_packet(server: HttpServer) -> None:
-    offer = b"GET /v1/status/leader HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
+    offer = (
+        b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
+    )
     async with connect(server.port) as wire:
         await wire.send(offer * 3000)
         for _ in range(3000):
@@ -278,7 +280,7 @@ async def test_a_stopping_server_answers_a_delayed_request(server: HttpServer, s
         for _ in range(3 * STARTS_PER_TURN):
             server._turns.run(lambda: None)
         (connection,) = server.state.connections
-        connection.data_received(b"GET /none HTTP/1.1\r\n\r\n")
+        connection.data_received(b"GET /none HTTP/1.1\r\nHost: x\r\n\r\n")
         await getattr(server, step)()
         assert not connection._queue
         assert (await wire.response()).status == 404
@@ -302,7 +304,7 @@ async def test_the_body_of_a_304_is_not_sent(server: HttpServer) -> None:
 
     server.request_pipeline.router.include(routes)
     async with connect(server.port) as wire:
-        await wire.send(b"GET /same HTTP/1.1" + CLOSE)
+        await wire.send(b"GET /same HTTP/1.1\r\nHost: x" + CLOSE)
         sent = await wire.reader.read()
     assert (sent[:12], sent[-4:]) == (b"HTTP/1.1 304", b"\r\n\r\n")
 
