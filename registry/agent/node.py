@@ -48,9 +48,10 @@ from registry.private_files import make_private_directory
 from registry.raft.shell.disk import stored_identity
 from registry.server.change_feed import RowView
 from registry.server.reading.answer_source import AnswerSource
+from registry.server.reading.reads import OWN_CHECKS_WAIT_S
 from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
-from registry.tasks import task_group
+from registry.tasks import is_set_within, task_group
 from registry.values.durations import SECOND
 
 if TYPE_CHECKING:
@@ -216,7 +217,16 @@ class AgentNode:
         local = LocalState(config, self.plugins.check_type, backend, self.data_dir)
         own = OwnBackend(backend, self.tokens) if config.acl.enabled else backend
         orders = Orders(local, own, files=lambda: reloader.loaded.service_files)
-        sync = AntiEntropy(local, own, self.node_id, lambda: len(pools.members()), orders)
+        sync = AntiEntropy(
+            local,
+            own,
+            self.node_id,
+            lambda: len(pools.members()),
+            orders,
+            lambda is_outdated: pools.announce_outdated(is_outdated),
+        )
+        if isinstance(role, ServerRole):
+            role.server.reads.has_own_checks = sync.has_caught_up
 
         def on_event(name: str, payload: bytes) -> None:
             if name == NEW_LEADER:
@@ -284,6 +294,7 @@ class AgentNode:
         )
         await local.start(loaded.services, loaded.checks)
         await pools.start()
+        sync.begin()
         role.use_pools(pools)
         try:
             async with asyncio.TaskGroup() as group:
@@ -292,6 +303,7 @@ class AgentNode:
                 tasks = [group.create_task(part.run()) for part in (pools, local, sync, watches)]
                 if facade.resolver is not None:
                     tasks.append(group.create_task(facade.resolver.run()))
+                await is_set_within(sync.has_caught_up, OWN_CHECKS_WAIT_S)
                 for face in faces:
                     await face.start()
                 tasks += [group.create_task(face.run()) for face in faces]

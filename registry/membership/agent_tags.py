@@ -19,6 +19,9 @@ _PORT_MAX = 65535
 #: A feature flag that only this product sets. Servers without it have level 1.
 _LEVEL_TAG = "ft_commands"
 
+#: Present while the catalog may show failed checks of the agent as healthy.
+OUTDATED_TAG = "outdated"
+
 #: Agents of this version or later have a node id that no other agent has.
 UNIQUE_IDS_SINCE = (0, 8, 5)
 

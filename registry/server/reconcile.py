@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from registry.errors import NotLeader, RegistryError, StorageError
-from registry.membership.agent_tags import CLIENT_ROLE, is_client
+from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration, Segment
 from registry.server.members import (
@@ -120,6 +120,8 @@ def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> 
         return None
     node = get_node(reader, member.name)
     if member.status is MemberStatus.ALIVE:
+        if OUTDATED_TAG in member.tags and node is not None and _failed(node, reader) is None:
+            return None  # it stays failed until its agent has written its checks
         was_replaced = node is not None and node.node == member.name and _has_other_id(node, member)
         # A name stays reserved for its node until the node's check is critical, so do that first.
         failed = _failed(node, reader) if was_replaced else None

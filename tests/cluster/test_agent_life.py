@@ -207,11 +207,8 @@ def test_registrations_survive_a_restart(agent: AgentProcess, how: str) -> None:
     wait_until(lambda: status_of(agent, "service:web") == "passing", "the check passes")
     before = services(agent)["web"]
     # Check results are written with a delay, so a crash can lose the last ones.
-    states = agent.data_dir / "checks" / "state"
-    # A file with the suffix .tmp is not complete yet, and a kill now would lose it.
-    wait_until(
-        lambda: any(not path.suffix for path in states.glob("*")), "the report is on the disk"
-    )
+    states = agent.data_dir / "check-states"
+    wait_until(lambda: states.exists() and b"fine" in states.read_bytes(), "a stored report")
     getattr(agent, how)()
     agent.start()
     assert services(agent)["web"] == before

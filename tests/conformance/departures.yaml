@@ -16,6 +16,14 @@
             - KV: {LockIndex: 0, Key: '${p}/none', Flags: 0, Value: null, CreateIndex: 0, ModifyIndex: 0}
             <more>: true
 
+- what: Thresholds of a check also apply to its first result
+  why: Otherwise each restart skips them
+  cases:
+    ac-failures-first-counts:
+      2:
+        until: {'${p}/Status': passing}
+        expect: {status: 200, json: {'${p}': {Status: passing, <more>: true}}}
+
 - what: '`false` and `0` switch a flag off: `?recurse=false`, `?pretty=0`'
   why: Consul ignores the value, so `DELETE …?recurse=false` deletes a whole tree
   cases:

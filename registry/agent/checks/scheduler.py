@@ -15,6 +15,7 @@ from typing import cast
 
 from registry.agent.checks.base import Follower, Report, TellsTimeout, timed_out_text, timeout_of
 from registry.agent.clock import Clock, pause
+from registry.agent.local.records import CheckProgress, LocalCheck
 from registry.config.definition_rules import STATUSES
 from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
@@ -24,55 +25,71 @@ from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-#: The first run starts after a random part of the interval (at least this part), so that checks
-#: that were registered together do not always run together. The minimum lets the registration be
-#: answered first.
-FIRST_RUN_MIN = 0.05
+#: A new check first runs after a random time in this range, or a part of its interval if that is
+#: shorter. A service that registers itself may need a moment until it listens.
+FIRST_RUN_S = (1.0, 2.0)
+FIRST_RUN_PART = (0.05, 1.0)
+#: Time between the first runs of checks that start together, and the longest wait for that.
+START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
+#: A check that waits longer than this is one of a crowd.
+CROWD_WAIT_S = 0.2
+#: How often a `Follower` confirms its state, which shows the age of a stored one.
+CONFIRM_S = 30.0
 #: Pause before a `Follower` that failed is started again.
 FOLLOW_RETRY_SECONDS = 10.0
 
 Job = Callable[[], Coroutine[None, None, None]]
 
 
-class Threshold:
-    """Accepts a result after enough successes or failures in a row.
+def period_s(definition: CheckDefinition) -> float:
+    """Return the longest time for which a result of the check counts."""
+    return (definition.ttl_ns or definition.interval_ns) / SECOND or CONFIRM_S
 
-    The first result is always accepted.
+
+def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None:
+    """Count a result. Returns it if it is accepted, a warning in its place, or None.
+
+    Another status is accepted after enough successes or failures in a row.
     """
+    definition, progress = check.definition, check.progress
+    if result.status == CRITICAL:
+        outcome, kind, needed = "failed", "failure", definition.failures_before_critical
+        progress.successes = 0
+        count = progress.failures = min(progress.failures + 1, needed)
+    else:
+        outcome, kind, needed = "passed", "success", definition.success_before_passing
+        progress.failures = 0
+        count = progress.successes = min(progress.successes + 1, needed)
+    if count >= needed or result.status == check.status:
+        if result.status == CRITICAL:
+            logger.warning("Check is now critical: check=%s", check.check_id)
+        else:
+            logger.debug("Check status updated: check=%s status=%s", check.check_id, result.status)
+        return result
+    logger.warning(
+        "Check %s but has not reached %s threshold: check=%s status=%s count=%d threshold=%d",
+        outcome, kind, check.check_id, result.status, count, needed,
+    )  # fmt: skip
+    if 0 < definition.failures_before_warning <= progress.failures:
+        return CheckResult(WARNING, result.output)
+    return None
 
-    def __init__(self, check_id: str, definition: CheckDefinition) -> None:
-        self._check_id = check_id
-        self._needed = {
-            True: definition.success_before_passing,
-            False: definition.failures_before_critical,
-        }
-        self._seen = dict(self._needed)
-        self._before_warning = definition.failures_before_warning
 
-    def accepted(self, result: CheckResult) -> CheckResult | None:
-        """Return the result if it is accepted, a warning in its place, or None."""
-        if self.accepts(result.status):
-            return result
-        if result.status == CRITICAL and 0 < self._before_warning <= self._seen[False]:
-            return CheckResult(WARNING, result.output)
-        return None
+class StartQueue:
+    """Spreads the first runs of checks that start together."""
 
-    def accepts(self, status: str) -> bool:
-        success = status != CRITICAL
-        self._seen[success] += 1
-        self._seen[not success] = 0
-        if self._seen[success] >= self._needed[success]:
-            if success:
-                logger.debug("Check status updated: check=%s status=%s", self._check_id, status)
-            else:
-                logger.warning("Check is now critical: check=%s", self._check_id)
-            return True
-        outcome, kind = ("passed", "success") if success else ("failed", "failure")
-        logger.warning(
-            "Check %s but has not reached %s threshold: check=%s status=%s count=%d threshold=%d",
-            outcome, kind, self._check_id, status, self._seen[success], self._needed[success],
-        )  # fmt: skip
-        return False
+    def __init__(self, clock: Clock, rng: random.Random) -> None:
+        self._clock, self._rng = clock, rng
+        self._free_at = 0.0
+
+    def wait_s(self) -> float:
+        """Take the next place, and return the time until it."""
+        now = self._clock.monotonic()
+        wait_s = max(0.0, self._free_at - now)
+        if wait_s > START_WAIT_S_MAX:
+            return self._rng.uniform(CROWD_WAIT_S, START_WAIT_S_MAX)
+        self._free_at = now + wait_s + START_GAP_S
+        return wait_s
 
 
 async def run_once(runner: CheckRunner, check_id: str, timeout_ns: int) -> CheckResult:
@@ -97,28 +114,58 @@ async def run_once(runner: CheckRunner, check_id: str, timeout_ns: int) -> Check
 
 
 async def run_check(
-    runner: CheckRunner,
-    definition: CheckDefinition,
+    check: LocalCheck,
     report: Report,
+    ran: Callable[[bool], None],
     *,
     clock: Clock,
-    chance: random.Random,
+    rng: random.Random,
+    starts: StartQueue,
 ) -> None:
-    """Run a check until cancelled. `report` receives the accepted results.
+    """Run a check at its interval until cancelled, or let it report by itself (`Follower`).
 
-    The check runs at its interval, or decides itself when to report (`Follower`).
+    It goes on where `check.progress` stands. `report` receives the accepted results. `ran` is
+    called after each change of the progress, with True if a counter has changed.
     """
+    runner, definition, progress = check.runner, check.definition, check.progress
+    assert runner is not None, "maintenance checks do not run"
     if hasattr(runner, "follow"):  # `isinstance` is slow with protocols
-        await _follow(cast("Follower", runner), definition.id, report, clock)
-        return
-    threshold = Threshold(definition.id, definition)
-    interval_s = definition.interval_ns / SECOND
-    await pause(clock, interval_s * chance.uniform(FIRST_RUN_MIN, 1.0))
+        following = _follow(cast("Follower", runner), definition.id, report, clock)
+        if definition.ttl_ns:
+            return await following
+        async with asyncio.TaskGroup() as group:
+            group.create_task(following)
+            while True:
+                await pause(clock, CONFIRM_S)
+                progress.ran_at = clock.monotonic()
+                ran(False)
+    interval_s = period_s(definition)
+    pause_s, head_start_s = _first_pause(progress, interval_s, clock.monotonic(), rng, starts)
     while True:
+        await pause(clock, pause_s)
         result = await run_once(runner, definition.id, timeout_of(definition))
-        if (counted := threshold.accepted(result)) is not None:
+        counters = progress.successes, progress.failures
+        if (counted := counted_result(check, result)) is not None:
             report(counted)
-        await pause(clock, interval_s)
+        progress.ran_at = clock.monotonic() - head_start_s
+        ran(counters != (progress.successes, progress.failures))
+        pause_s, head_start_s = interval_s - head_start_s, 0.0
+
+
+def _first_pause(
+    progress: CheckProgress, interval_s: float, now: float, rng: random.Random, starts: StartQueue
+) -> tuple[float, float]:
+    """Return the time until the first run, and by how much the second one comes early.
+
+    The checks of a crowd would otherwise run together at every interval.
+    """
+    if progress.ran_at is not None and (left_s := progress.ran_at + interval_s - now) > 0:
+        return left_s, 0.0
+    wait_s = starts.wait_s()
+    head_start_s = interval_s * rng.random() if wait_s > CROWD_WAIT_S else 0.0
+    if progress.ran_at is None:
+        wait_s += rng.uniform(*FIRST_RUN_S)
+    return min(wait_s, interval_s * rng.uniform(*FIRST_RUN_PART)), head_start_s
 
 
 async def _follow(runner: Follower, check_id: str, report: Report, clock: Clock) -> None:

@@ -10,6 +10,9 @@ from registry.hooks import CheckField, CheckResult, CheckType
 from registry.values.catalog import CRITICAL
 from registry.values.durations import SECOND
 
+_EXPIRED = "TTL expired"
+_BEFORE_OUTPUT = " (last output before timeout follows): "
+
 
 class TtlRunner:
     """Holds the deadline of one check; each `refresh` moves it.
@@ -21,17 +24,24 @@ class TtlRunner:
     def __init__(self, definition: CheckDefinition) -> None:
         self._ttl_s = definition.ttl_ns / SECOND
         self._deadline: float | None = None  # None: expired
-        #: Of the last report, which may be from before a restart or a new registration.
-        self.last_output = ""
+        self._last_output = ""
 
     def bind(self, context: CheckContext) -> None:
         self._clock = context.clock
         self._refreshed = Wakeup(self._clock)
         self._deadline = self._clock.monotonic() + self._ttl_s
 
+    def resume(self, began: float, output: str) -> CheckResult | None:
+        """Go on with a TTL that began at this time. Returns the result if it has expired."""
+        self._last_output = output.removeprefix(_EXPIRED + _BEFORE_OUTPUT)
+        if output == _EXPIRED:
+            self._last_output = ""
+        self._deadline = began + self._ttl_s
+        return self._expired() if self._deadline <= self._clock.monotonic() else None
+
     def refresh(self, output: str) -> None:
         """Restart the TTL after a report of the application."""
-        self.last_output = output
+        self._last_output = output
         was_expired = self._deadline is None
         self._deadline = self._clock.monotonic() + self._ttl_s
         if was_expired:
@@ -52,11 +62,8 @@ class TtlRunner:
         return self._expired()
 
     def _expired(self) -> CheckResult:
-        if not self.last_output:
-            return CheckResult(CRITICAL, "TTL expired")
-        return CheckResult(
-            CRITICAL, f"TTL expired (last output before timeout follows): {self.last_output}"
-        )
+        last = self._last_output and _BEFORE_OUTPUT + self._last_output
+        return CheckResult(CRITICAL, _EXPIRED + last)
 
 
 CHECK_TYPE = CheckType(

@@ -18,7 +18,7 @@ from registry.agent.gossip.events import NEW_LEADER
 from registry.agent.gossip.missing_servers import MissingServers
 from registry.errors import NotFound, RegistryError, Rejected, Unavailable
 from registry.membership.addresses import format_address
-from registry.membership.agent_tags import read_server
+from registry.membership.agent_tags import OUTDATED_TAG, read_server
 from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
 from registry.membership.settings import PoolSettings
@@ -90,6 +90,13 @@ class Pools:
     def tell_new_leader(self, node: str) -> None:
         """Announce to every agent of the datacenter that `node` is the new leader."""
         self.lan.user_event(NEW_LEADER, node.encode())
+
+    def announce_outdated(self, is_outdated: bool) -> None:
+        """Tell the leader whether the catalog may show failed checks of this node as healthy."""
+        tags = {**self.lan.local_member().tags, OUTDATED_TAG: "1"}
+        if not is_outdated:
+            del tags[OUTDATED_TAG]
+        self.lan.set_tags(tags)
 
     def close(self) -> None:
         """Release the ports at once, as in a crash. Has no effect after `leave`."""

@@ -11,6 +11,7 @@ after a restart.
     maintenance   the checks of maintenance mode
     persistence   keeps registrations in the data directory
     record_file   the file of these registrations
+    check_states  keeps the states of checks there
     reaper        removes services that stay critical
     anti_entropy  writes the records to the catalog
     orders        executes what operators requested on other agents

@@ -10,6 +10,9 @@ A record that changes while it is written keeps its mark, so that no change is l
 For a service with EnableTagOverride the tags in the catalog win. Records that only the catalog has
 are removed, except the gossip check and the servers' own service, which the leader maintains.
 
+After a reboot or a partition, the catalog may show checks as passing that have failed. Until they
+are written, a gossip tag keeps the leader from marking this node healthy again.
+
 With access control on, each record is written with its own token, and the node with the agent
 token. A denial is no failure of the sync: the record loses its mark, so that it holds up no other
 record, and a later full sync finds it again.
@@ -37,7 +40,15 @@ from registry.state.base import Command, ReadOptions, Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
-from registry.values.catalog import SERF_CHECK_ID, SERVERS_SERVICE_ID, Check, Node, Service, Weights
+from registry.values.catalog import (
+    CRITICAL,
+    SERF_CHECK_ID,
+    SERVERS_SERVICE_ID,
+    Check,
+    Node,
+    Service,
+    Weights,
+)
 from registry.values.durations import SECOND
 from registry.values.retries import retry_pause_s
 
@@ -76,6 +87,7 @@ class AntiEntropy:
         local: services and checks of this node; it wakes this object after each change.
         backend: reads and writes the catalog.
         cluster_size: returns the current number of nodes in the pool.
+        announce: tells the leader whether the catalog may show failed checks as healthy.
         orders: requests that operators made for this agent on other agents.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
@@ -88,6 +100,7 @@ class AntiEntropy:
         node_id: str,
         cluster_size: Callable[[], int] = lambda: 1,
         orders: Orders | None = None,
+        announce: Callable[[bool], None] = lambda is_outdated: None,
     ) -> None:
         self._local = local
         self._backend = backend
@@ -104,7 +117,21 @@ class AntiEntropy:
         #: What the servers have denied since the last full sync began: ("service", id) and so on.
         self._denied: set[tuple[str, str]] = set()
         self._after_denial_s = AFTER_DENIAL_S
+        self._announce, self._is_outdated = announce, False
+        #: Set once the catalog has no healthy state that this agent lost at its start.
+        self.has_caught_up = asyncio.Event()
         local.flush = self.flush
+
+    def begin(self) -> None:
+        """Call this after the start of the local state, and before gossip runs."""
+        self._set_outdated(self._local.has_lost_states)
+
+    def _set_outdated(self, is_outdated: bool) -> None:
+        if is_outdated != self._is_outdated:
+            self._is_outdated = is_outdated
+            self._announce(is_outdated)
+        if not is_outdated:
+            self.has_caught_up.set()
 
     # Requesting a sync
 
@@ -149,12 +176,18 @@ class AntiEntropy:
             try:
                 await self._sync_due()
                 self._failures, logged = 0, ""
+                self._set_outdated(False)
             except RegistryError as error:
                 self._failures += 1
                 if logged != str(error):
                     logged = str(error)
                     logger.warning("failed to sync, will try again: error=%s", error)
-                await self._back_off(is_outage=isinstance(error, Unavailable))
+                is_outage, unsynced = isinstance(error, Unavailable), self._local.unsynced_checks
+                is_outdated = self._is_outdated or any(
+                    check.status == CRITICAL for check in unsynced.values()
+                )
+                self._set_outdated(is_outage and is_outdated)  # other errors may never end
+                await self._back_off(is_outage=is_outage)
                 continue
             await self._wakeup.wait(max(0.0, self._full_due - self._clock.monotonic()))
 
@@ -238,7 +271,11 @@ class AntiEntropy:
         known, checks = None, []  # what the agent token cannot read is written again
         with self._unless_denied("node", self._node.node):
             known = (await self._backend.read(NodeServices(node=self._node.node), options)).value
-            checks = (await self._backend.read(NodeChecks(node=self._node.node), options)).value
+            if self._is_outdated and not self.has_caught_up.is_set():
+                self.trigger_full_soon()  # a server holds reads of checks until these are written
+            else:
+                query = NodeChecks(node=self._node.node)
+                checks = (await self._backend.read(query, options)).value
         # No `await` from here to the end, so local changes cannot interleave.
         self._node_in_sync = known is not None and _same_node(self._node, known.node)
         self._compare_services({} if known is None else {each.id: each for each in known.services})

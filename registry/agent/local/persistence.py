@@ -1,17 +1,15 @@
-"""Stores registrations and TTL states in the data directory, so that they survive a restart.
+"""Stores registrations in the data directory, so that they survive a restart.
 
-    registrations       the services and checks registered over HTTP (`record_file`)
-    checks/state/HASH   the last state of a TTL check
+The file `registrations` has the services and checks that were registered over HTTP (`record_file`).
 
 Only the agent's user can read the files, because definitions contain tokens and passwords.
 
-HASH is the SHA-256 of the id, because an id may contain any character. A file is written under a
-temporary name, synced and renamed, so that it is always complete. One thread does all disk work, in
-the order of the calls. Callers wait only if they need the file to be durable.
+One thread does all disk work, in the order of the calls.
 
-Earlier versions stored each registration as `services/HASH` or `checks/HASH`. These files are read
-too. The first change moves their content into `registrations`. With `feature_level_max` below 4,
-the agent keeps writing the old files instead, and moves `registrations` back into them.
+Earlier versions stored each registration as `services/HASH` or `checks/HASH`, with the SHA-256 of
+its id. These files are read too. The first change moves their content into `registrations`. With
+`feature_level_max` below 4, the agent keeps writing the old files instead, and moves
+`registrations` back into them.
 """
 
 from __future__ import annotations
@@ -19,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -65,27 +62,6 @@ class StoredCheck(msgspec.Struct, frozen=True, kw_only=True):
     type: str = ""
 
 
-class TtlState(msgspec.Struct, frozen=True, kw_only=True):
-    """The last report of a TTL check; invalid after `expires` (seconds since 1970)."""
-
-    check_id: str
-    status: str
-    output: str
-    expires: float
-    checksum: int | None = None  # older versions store none
-
-    def __post_init__(self) -> None:
-        if self.checksum is not None and self.checksum != self._computed_checksum():
-            raise ValueError("wrong checksum")
-
-    def with_checksum(self) -> TtlState:
-        return msgspec.structs.replace(self, checksum=self._computed_checksum())
-
-    def _computed_checksum(self) -> int:
-        text = f"{self.check_id} {self.status} {self.output} {self.expires:.3f}"
-        return zlib.crc32(text.encode("utf-8", "surrogatepass"))
-
-
 #: Records to change, by id: the new content, or None to remove the record.
 FileChanges = Mapping[str, msgspec.Struct | msgspec.Raw | None]
 
@@ -121,7 +97,7 @@ def stored_services(data_dir: str) -> Callable[[str], bool]:
 
 
 class Persistence:
-    """The stored files below one data directory. Call `load` first; `aclose` writes pending states.
+    """The stored files below one data directory. Call `load` first.
 
     Without a data directory nothing is stored; callers need not distinguish.
     """
@@ -132,22 +108,17 @@ class Persistence:
         self._directory = data_dir or Path()
         self._file = RecordFile(self._directory / _REGISTRATIONS)
         self._old_files: list[Path] = []
-        self._states = self._directory / _CHECKS / "state"
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="agent-files")
-        # The latest unwritten state of each check; None: remove the file. However often a check
-        # reports, at most one write runs and one entry waits.
-        self._pending_states: dict[str, TtlState | None] = {}
-        self._pending = asyncio.Event()
         self._saved = asyncio.Event()
 
-    async def load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
+    async def load(self) -> tuple[list[StoredService], list[StoredCheck]]:
         """Return everything that can be decoded; the rest is logged and kept.
 
         Raises `StorageError` if the file of registrations is damaged, lost or unreadable.
         """
-        return await self._in_thread(self._load) if self._is_stored else ([], [], [])
+        return await self._in_thread(self._load) if self._is_stored else ([], [])
 
-    def _load(self) -> tuple[list[StoredService], list[StoredCheck], list[TtlState]]:
+    def _load(self) -> tuple[list[StoredService], list[StoredCheck]]:
         with _storage_errors("read", self._file.path):
             self._file.read()
         old_services = _read_files(self._directory / _SERVICES, StoredService)
@@ -159,7 +130,6 @@ class Persistence:
         found = (
             list(self._decoded(_SERVICES, StoredService)),
             list(self._decoded(_CHECKS, StoredCheck)),
-            list(_read_files(self._states, TtlState).values()),
         )
         if self._keeps_old_files and self._file.path.exists():
             self._move_back()
@@ -211,22 +181,6 @@ class Persistence:
             sync_directory(directory)
         self._old_files = []
 
-    def note_state(self, check_id: str, state: TtlState | None) -> None:
-        """Write the state soon, or remove it if it is None, without waiting.
-
-        A crash may lose the latest reports. The check is then critical until the application
-        reports again, which is safe.
-        """
-        if self._is_stored:
-            self._pending_states[check_id] = state and state.with_checksum()
-            self._pending.set()
-
-    async def run(self) -> None:
-        """Write pending states until cancelled."""
-        while True:
-            await self._pending.wait()
-            await self._flush()
-
     async def erase_old_values(self, clock: Clock) -> None:
         """Rewrite the file some time after a definition is replaced or removed, until cancelled."""
         while True:
@@ -238,22 +192,11 @@ class Persistence:
                 await self._saved.wait()
 
     async def aclose(self) -> None:
-        await self._flush()
         if self._file.has_old_values:
             await self._in_thread(self._file.try_rewrite)
         if self._is_stored:
             self._thread.submit(self._file.close)
         self._thread.shutdown(wait=False)
-
-    async def _flush(self) -> None:
-        self._pending.clear()
-        states, self._pending_states = self._pending_states, {}
-        if not states:
-            return
-        try:
-            await self._in_thread(lambda: _write_files(self._states, states))
-        except StorageError as problem:
-            logger.error("could not keep the state of TTL checks: error=%s", problem)
 
     async def _in_thread(self, work: Callable[[], R]) -> R:
         # If the client disconnects, the write must still finish, or disk and memory would differ.

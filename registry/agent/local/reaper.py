@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from typing import TYPE_CHECKING
 
 from registry.agent.clock import pause
@@ -15,21 +16,26 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("registry.agent")
 
+#: The shortest pause. After a restart, overdue checks run first: their service may have recovered.
+PAUSE_S_MIN = 10.0
+
 
 async def reap(local: LocalState) -> None:
-    """Look for such services at intervals, until cancelled."""
+    """Remove such services at their deadlines, until cancelled."""
     while True:
-        await pause(local.clock, local.config.check_reap_interval_ns / SECOND)
-        now, least_ns = local.clock.monotonic(), local.config.check_deregister_interval_min_ns
-        for check in [each for each in local.checks.values() if _is_overdue(each, now, least_ns)]:
+        left_s = min((_left_s(local, check) for check in local.checks.values()), default=math.inf)
+        interval_s = local.config.check_reap_interval_ns / SECOND
+        await pause(local.clock, min(interval_s, max(left_s, PAUSE_S_MIN)))
+        for check in [each for each in local.checks.values() if _left_s(local, each) <= 0]:
             await _remove_service_of(local, check)
 
 
-def _is_overdue(check: LocalCheck, now: float, least_ns: int) -> bool:
+def _left_s(local: LocalState, check: LocalCheck) -> float:
     after_ns = check.definition.deregister_critical_service_after_ns
     if not after_ns or not check.service_id or check.critical_since is None:
-        return False
-    return now - check.critical_since >= max(after_ns, least_ns) / SECOND
+        return math.inf
+    after_s = max(after_ns, local.config.check_deregister_interval_min_ns) / SECOND
+    return check.critical_since + after_s - local.clock.monotonic()
 
 
 async def _remove_service_of(local: LocalState, check: LocalCheck) -> None:

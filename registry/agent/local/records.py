@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import zlib
+from dataclasses import dataclass, field
+
+import msgspec
 
 from registry.agent.clock import ScheduledCall
 from registry.config.definitions import CheckDefinition, ServiceDefinition
@@ -24,6 +27,15 @@ class LocalService:
 
 
 @dataclass(slots=True)
+class CheckProgress:
+    """When a check last ran, and its equal results in a row. It outlives the task of the check."""
+
+    ran_at: float | None = None  # monotonic; for a TTL check, when its TTL began
+    successes: int = 0
+    failures: int = 0
+
+
+@dataclass(slots=True)
 class LocalCheck:
     """One check and its state. Read-only for callers; only `LocalState` changes it."""
 
@@ -38,6 +50,27 @@ class LocalCheck:
     critical_since: float | None = None  # on the clock's monotonic time
     #: Runs while a changed output is held back from the catalog, because the status is the same.
     output_timer: ScheduledCall | None = None
+    #: When the changes of the output so far would have been written, at one per update interval.
+    outputs_written_by: float = 0.0
+    progress: CheckProgress = field(default_factory=CheckProgress)
+    #: A hash of what the check tests. Its times, thresholds and texts do not count.
+    probe: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        probe = msgspec.structs.replace(
+            self.definition, name="", notes="", token="", status="", interval_ns=0,
+            ttl_ns=min(self.definition.ttl_ns, 1), success_before_passing=0,
+            failures_before_warning=0, failures_before_critical=0,
+            deregister_critical_service_after_ns=0,
+        )  # fmt: skip
+        self.probe = zlib.crc32(msgspec.json.encode(probe, order="deterministic", enc_hook=repr))
+
+    def continue_from(self, before: LocalCheck) -> None:
+        """Take the state of the check that this one replaces."""
+        self.status, self.output = before.status, before.output
+        self.critical_since = before.critical_since
+        if self.probe == before.probe:
+            self.progress = before.progress
 
     @property
     def given(self) -> CheckDefinition:

@@ -7,17 +7,19 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from registry.agent.checks.base import CheckContext
-from registry.agent.checks.scheduler import CheckScheduler, run_check
+from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
 from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.http_clients import HttpClients, client_tls
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
+from registry.agent.local.check_states import CheckState, CheckStates
 from registry.agent.local.maintenance import (
     MAINTENANCE,
     is_maintenance_id,
@@ -28,7 +30,6 @@ from registry.agent.local.persistence import (
     Persistence,
     StoredCheck,
     StoredService,
-    TtlState,
     encode_change,
 )
 from registry.agent.local.preparing import (
@@ -57,6 +58,10 @@ logger = logging.getLogger("registry.agent")
 
 #: Bytes that a check may add to an output that is already limited, for its own text.
 _WORDS_BYTES_MAX = 1024
+
+#: Changes of a check's output that reach the catalog at once. After them, it gets one for each
+#: `check_update_interval`: each write wakes every reader of the service.
+OUTPUT_BURST = 10
 
 _Records = Mapping[str, LocalService | LocalCheck]
 
@@ -123,8 +128,12 @@ class LocalState:
         self._persistence = Persistence(data_dir, keeps_old_files=not config.allows_level(4))
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.checks, self._install)
-        #: Reports from before a restart, until their checks are restored.
-        self._stored_states: dict[str, TtlState] = {}
+        self._starts = StartQueue(self.clock, self.chance)
+        self._states = CheckStates(data_dir, self.checks, self.clock)
+        #: The states from before a restart, until their checks are restored.
+        self._stored_states: dict[str, CheckState] = {}
+        #: Whether the catalog may still show a check as healthy that is critical since the start.
+        self.has_lost_states = False
 
     # Reading
 
@@ -163,9 +172,8 @@ class LocalState:
         If both have the same id, the file wins and the registration is deleted. Raises
         `ConfigError` if a definition is invalid.
         """
-        stored_services, stored_checks, states = await self._persistence.load()
-        now = self.clock.wall()
-        self._stored_states = {state.check_id: state for state in states if state.expires > now}
+        stored_services, stored_checks = await self._persistence.load()
+        self._stored_states = await self._states.load()
         # Stored services come before the files, because checks in files may belong to them. Stored
         # checks come last, because they may belong to services from files.
         for service in stored_services:
@@ -178,15 +186,19 @@ class LocalState:
         if overridden:
             logger.info("files define checks that were registered over HTTP: checks=%s", overridden)
             await self._persistence.save(encode_change({}, dict.fromkeys(overridden)))
-        for state in states:
-            if state.check_id not in self.checks:
-                self._persistence.note_state(state.check_id, None)
+        for check_id, state in self._stored_states.items():
+            self._states.note(check_id)  # removes it if the check is gone
+            check = self.checks.get(check_id)
+            if state.status != CRITICAL and (check is None or check.status == CRITICAL):
+                self.has_lost_states = True
         self._stored_states = {}
 
     def _restore_check(self, stored: StoredCheck) -> None:
-        """Install a stored check. It is critical until its first run, because its old status may be
-        wrong by now."""
-        definition = replace(stored.check, status="")
+        """Install a stored check. Without a stored state, it is critical until its first run."""
+        definition = stored.check
+        if not stored.type:
+            unknown = CheckState(check_id=definition.id, status="unknown")
+            self._stored_states.setdefault(definition.id, unknown)
         try:
             self.validate_owner(definition.service_id)
             if stored.type:
@@ -201,15 +213,16 @@ class LocalState:
             )
 
     async def run(self) -> None:
-        """Run checks, write TTL states and remove services that stay critical, until cancelled."""
+        """Run checks, store their states and remove critical services, until cancelled."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._scheduler.run())
                 group.create_task(reap(self))
-                group.create_task(self._persistence.run())
+                group.create_task(self._states.run())
                 group.create_task(self._persistence.erase_old_values(self.clock))
         finally:
             await self.http_clients.aclose()
+            await self._states.flush()
             await self._persistence.aclose()
 
     def reconfigure(self, config: AgentConfig) -> None:
@@ -405,11 +418,10 @@ class LocalState:
         service = LocalService(definition, definition, source, client)
         self.services[definition.id] = self.unsynced_services[definition.id] = service
         self.removed_services.discard(definition.id)
-        if source == FROM_FILE:
-            # Files define all checks of a service. A registration over HTTP defines only the checks
-            # in its body; the other checks keep the name and tags that they were registered with.
-            for check in self.checks_of(definition.id):
+        for check in self.checks_of(definition.id):
+            if (check.service_name, check.service_tags) != (definition.name, definition.tags):
                 check.service_name, check.service_tags = definition.name, definition.tags
+                self.mark_unsynced(check)
         self._changed("service", definition.id)
 
     def override_tags(self, service: LocalService, tags: tuple[str, ...]) -> None:
@@ -418,30 +430,33 @@ class LocalState:
             service.definition = replace(service.definition, tags=tags)
             for check in self.checks_of(service.definition.id):
                 check.service_tags = tags
+                self.mark_unsynced(check)
             self._changed("service", service.definition.id)
 
     def _put_check(self, check: LocalCheck) -> None:
         """Add a check, and run it.
 
-        Its first state is that of the check that it replaces, or the stored state of a TTL check
-        after a restart, or the status in its definition.
+        Its first state is that of the check that it replaces, or the stored state after a restart,
+        or the status in its definition.
         """
         check_id = check.check_id
         if service := self.services.get(check.service_id):
             check.service_name = service.definition.name
             check.service_tags = service.definition.tags
-        status, output = check.definition.status or CRITICAL, ""
+        check.status = check.definition.status or CRITICAL
         if before := self.checks.get(check_id):
-            status, output = before.status, before.output
-            check.critical_since = before.critical_since
+            if (before.definition, before.source) == (check.definition, check.source):
+                return self.mark_unsynced(before)  # a run in progress goes on
+            check.continue_from(before)
             self._unlist(before)
-        elif check.definition.ttl_ns and (stored := self._stored_states.get(check_id)):
-            status, output = stored.status, stored.output
-        check.set_state(status, output, self.clock.monotonic())
+        elif stored := self._stored_states.get(check_id):
+            self._states.restore(check, stored)
+        check.set_state(check.status, check.output, self.clock.monotonic())
         self.checks[check_id] = self.unsynced_checks[check_id] = check
         self._checks_by_service.setdefault(check.service_id, {})[check_id] = check
         self.removed_checks.pop(check_id, None)
         self._start_check(check)
+        self._states.note(check_id)
         self._changed("checks", check.service_id)
 
     def _start_check(self, check: LocalCheck) -> None:
@@ -466,7 +481,10 @@ class LocalState:
                 )
             )
         if isinstance(runner, TtlRunner):
-            runner.last_output = check.output
+            if check.progress.ran_at is None:
+                check.progress.ran_at = self.clock.monotonic()
+            if expired := runner.resume(check.progress.ran_at, check.output):
+                self._set_state(check, expired.status, expired.output)
 
         def report(result: CheckResult) -> None:
             # The check may have been replaced or removed during the run.
@@ -474,10 +492,13 @@ class LocalState:
                 limit = self._output_bytes_max(definition) + _WORDS_BYTES_MAX
                 self._set_state(check, result.status, _capped(result.output, limit))
 
-        self._scheduler.start(
-            check.check_id,
-            lambda: run_check(runner, definition, report, clock=self.clock, chance=self.chance),
+        def ran(has_counted: bool) -> None:
+            self._states.note(check.check_id, is_urgent=has_counted)
+
+        job = partial(
+            run_check, check, report, ran, clock=self.clock, rng=self.chance, starts=self._starts
         )
+        self._scheduler.start(check.check_id, job)
 
     def _drop_service(self, service_id: str, token: str = "") -> None:
         """Remove a service and its checks."""
@@ -494,8 +515,7 @@ class LocalState:
         check = self.checks.pop(check_id)
         self._unlist(check)
         self._scheduler.stop(check_id)
-        if isinstance(check.runner, TtlRunner):
-            self._persistence.note_state(check_id, None)
+        self._states.note(check_id)
         self.unsynced_checks.pop(check_id, None)
         self.removal_tokens["check", check_id] = token or check.definition.token
         self.removed_checks[check_id] = check.service_id
@@ -521,31 +541,38 @@ class LocalState:
         output = _capped(output, self._output_bytes_max(check.definition))
         check.runner.refresh(output)
         self._set_state(check, status, output)
-        expires = self.clock.wall() + check.definition.ttl_ns / SECOND
-        state = TtlState(check_id=check_id, status=status, output=output, expires=expires)
-        self._persistence.note_state(check_id, state)
+        check.progress.ran_at = self.clock.monotonic()
+        self._states.note(check_id)
 
     def _output_bytes_max(self, definition: CheckDefinition) -> int:
         limit = self.config.check_output_max_size
         return min(definition.output_max_size or limit, limit)
 
     def _set_state(self, check: LocalCheck, status: str, output: str) -> None:
-        """Set the state. A change of the output alone reaches the catalog only after a while."""
+        """Set the state. An output that changes all the time reaches the catalog at intervals."""
         if self.config.discard_check_output:
             output = ""
         output_only = check.status == status
         if output_only and check.output == output:
             return
-        check.set_state(status, output, self.clock.monotonic())
-        interval_s = self.config.check_update_interval_ns / SECOND
-        if not output_only or check.check_id in self.unsynced_checks or interval_s <= 0:
-            self.mark_unsynced(check)
-            self._changed("checks", check.service_id)
-        elif check.output_timer is None:
+        now = self.clock.monotonic()
+        check.set_state(status, output, now)
+        self._states.note(check.check_id, is_urgent=not output_only)
+        if output_only and check.check_id not in self.unsynced_checks:
+            if check.output_timer is not None:
+                return
             # The time is random: after an incident the checks of many agents change at once, and
             # must not all write at once.
-            delay_s = interval_s * self.chance.uniform(0.5, 1.5)
-            check.output_timer = self.clock.call_later(delay_s, lambda: self.mark_unsynced(check))
+            interval_s = self.config.check_update_interval_ns / SECOND
+            paid_s = interval_s * self.chance.uniform(0.5, 1.5)
+            check.outputs_written_by = max(check.outputs_written_by, now) + paid_s
+            if (delay_s := check.outputs_written_by - now - OUTPUT_BURST * interval_s) > 0:
+                check.output_timer = self.clock.call_later(
+                    delay_s, lambda: self.mark_unsynced(check)
+                )
+                return
+        self.mark_unsynced(check)
+        self._changed("checks", check.service_id)
 
     def mark_unsynced(self, check: LocalCheck) -> None:
         """Make the next sync write this check."""

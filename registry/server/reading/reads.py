@@ -26,6 +26,7 @@ from registry.server.reading.summaries import Summaries
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
 from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
+from registry.state.catalog.records import shows_checks
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.kv import KvGet
 from registry.state.machine import StateMachine, encode_query
@@ -38,6 +39,9 @@ from registry.tasks import is_set_within
 if TYPE_CHECKING:
     from registry.server.access.gate import Clearance, Gate
     from registry.server.consensus import Consensus
+
+#: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
+OWN_CHECKS_WAIT_S = 2.0
 
 
 def is_fresh_enough(contact_ms: int, options: ReadOptions) -> bool:
@@ -70,6 +74,9 @@ class Reads:
         self.on_failure: Callable[[Exception], None] = lambda cause: None
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
+        #: Not set while the catalog has states of this node's checks from before a reboot.
+        self.has_own_checks = asyncio.Event()
+        self.has_own_checks.set()
 
     @cached_property
     def _searches(self) -> Searches:
@@ -146,6 +153,9 @@ class Reads:
         return result
 
     async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+        if not self.has_own_checks.is_set() and shows_checks(query.topics(self._machine.reader)):
+            await self.admit(options)  # the agent cannot write before there is a leader
+            await is_set_within(self.has_own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
             if self._access is not None and self._access.prepare is not None:

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from registry.state.tables import Table
-from registry.state.topics import Topic
+from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check, Node, Service
 
@@ -151,3 +151,9 @@ def service_checks_topic(name: str) -> Topic:
 
 def state_checks_topic(state: str) -> Topic:
     return ("checks-state", state)
+
+
+def shows_checks(topics: tuple[Topic, ...]) -> bool:
+    """Whether the answer of a query with these topics depends on checks."""
+    kinds = ("service", "checks-node", "checks-service", "checks-state")
+    return any(topic[0] in kinds or topic == table_topic("checks") for topic in topics)

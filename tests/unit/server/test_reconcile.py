@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from registry.errors import NotLeader, Unavailable
 from registry.raft.membership import (
@@ -118,6 +119,15 @@ async def test_a_live_client_becomes_a_node(cluster: Cluster) -> None:
     assert check.output == "Agent alive and reachable"
     assert get_service(reader, "c", "consul") is None
     assert cluster.changes == []
+
+
+async def test_a_node_stays_failed_until_its_checks_are_current(cluster: Cluster) -> None:
+    alive, seen = client_member("c"), []
+    outdated = replace(alive, tags={**alive.tags, "outdated": "1"})
+    for member in (alive, outdated, replace(alive, status=FAILED), outdated, alive):
+        await cluster.reconciler(FakePool()).handle(member)
+        seen.append(cluster.status("c"))
+    assert seen == ["passing", "passing", "critical", "critical", "passing"]
 
 
 async def test_a_live_server_becomes_a_node_a_service_and_a_learner(cluster: Cluster) -> None:

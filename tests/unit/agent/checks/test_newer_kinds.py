@@ -15,7 +15,7 @@ import pytest
 from registry.agent.checks import builtin_check_types
 from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, frame
-from registry.agent.checks.scheduler import Threshold, run_once
+from registry.agent.checks.scheduler import run_once
 from registry.agent.clock import LoopClock
 from registry.agent.http_clients import ClientTls, HttpClients
 from registry.config.check_types import check_key
@@ -185,13 +185,3 @@ async def test_os_service_without_systemd(monkeypatch: pytest.MonkeyPatch) -> No
     result = await run(OSService="shop")
     assert result.status == "critical"
     assert result.output.startswith("checks of OS services need systemd")
-
-
-def test_a_warning_comes_before_critical() -> None:
-    definition = CheckDefinition(failures_before_warning=2, failures_before_critical=3)
-    threshold = Threshold("c", definition)
-    results = [CheckResult(status) for status in ("passing", *["critical"] * 4)]
-    counted = [threshold.accepted(result) for result in results]
-    assert [each and each.status for each in counted] == [
-        "passing", None, "warning", "critical", "critical",
-    ]  # fmt: skip

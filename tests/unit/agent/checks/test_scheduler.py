@@ -10,7 +10,14 @@ from contextlib import asynccontextmanager
 import pytest
 
 from registry.agent.checks.base import Report
-from registry.agent.checks.scheduler import CheckScheduler, Threshold, run_check, run_once
+from registry.agent.checks.scheduler import (
+    CheckScheduler,
+    StartQueue,
+    counted_result,
+    run_check,
+    run_once,
+)
+from registry.agent.local.records import LocalCheck
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import SECOND
@@ -48,15 +55,17 @@ class Scripted:
 async def running(
     runner: object, definition: CheckDefinition, clock: ManualClock, report: Report
 ) -> AsyncIterator[None]:
+    check, rng = LocalCheck(definition, "", "api", runner), random.Random(1)  # type: ignore[arg-type]
+    starts = StartQueue(clock, rng)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(
-            run_check(runner, definition, report, clock=clock, chance=random.Random(1))  # type: ignore[arg-type]
+            run_check(check, report, lambda _: None, clock=clock, rng=rng, starts=starts)
         )
         yield
         task.cancel()
 
 
-async def test_runs_at_its_interval_after_a_random_part_of_it() -> None:
+async def test_runs_at_its_interval() -> None:
     clock, runner, reported = ManualClock(), Scripted(PASS), []
     async with running(
         runner, CheckDefinition(id="c", interval_ns=10 * SECOND), clock, reported.append
@@ -68,25 +77,6 @@ async def test_runs_at_its_interval_after_a_random_part_of_it() -> None:
         await clock.advance(30)
         assert runner.runs == 4
     assert reported == [PASS] * 4
-
-
-async def test_first_runs_are_spread() -> None:
-    definition = CheckDefinition(id="c", interval_ns=100 * SECOND)
-    clock, chance = ManualClock(), random.Random(7)
-    runners = [Scripted(PASS) for _ in range(50)]
-    async with asyncio.TaskGroup() as group:
-        tasks = [
-            group.create_task(
-                run_check(each, definition, lambda result: None, clock=clock, chance=chance)
-            )
-            for each in runners
-        ]
-        await clock.advance(50)
-        assert 10 < sum(each.runs for each in runners) < 40
-        await clock.advance(50)
-        assert all(each.runs for each in runners)
-        for task in tasks:
-            task.cancel()
 
 
 async def test_never_overlaps_itself() -> None:
@@ -104,29 +94,32 @@ async def test_never_overlaps_itself() -> None:
 
 
 @pytest.mark.parametrize(
-    ("success", "failures", "results", "counted"),
+    ("thresholds", "results", "statuses"),
     [
-        (0, 0, "pfwp", "pfwp"),
-        (
-            3,
-            0,
-            "fpppp",
-            "fpp",
-        ),  # the first is accepted at once, then three successes in a row are needed
-        (3, 0, "fppfppp", "ffp"),
-        (3, 0, "pfwpw", "pfw"),  # a warning counts as a success
-        (0, 3, "pffff", "pff"),
-        (0, 3, "pffpfff", "ppf"),
-        (0, 30, "f", "f"),
+        ((0, 0, 0), "cpcwp", "pcwp"),
+        ((3, 0, 0), "cpppp", "ccpp"),
+        ((3, 0, 0), "cppcppp", "cccccp"),
+        ((3, 0, 0), "cwpw", "ccw"),  # a warning counts as a success
+        ((0, 0, 3), "pcccc", "ppcc"),
+        ((0, 0, 3), "pccpccc", "pppppc"),
+        ((0, 2, 3), "pcccc", "pwcc"),
+        ((0, 1, 3), "cccc", "ccc"),  # a failure never improves the status
     ],
 )
-def test_thresholds(success: int, failures: int, results: str, counted: str) -> None:
-    threshold = Threshold(
-        "c",
-        CheckDefinition(success_before_passing=success, failures_before_critical=failures),
+def test_thresholds(thresholds: tuple[int, int, int], results: str, statuses: str) -> None:
+    """`results` starts with the first status of the check."""
+    definition = CheckDefinition(
+        success_before_passing=thresholds[0],
+        failures_before_warning=thresholds[1],
+        failures_before_critical=thresholds[2],
     )
-    words = {"p": "passing", "w": "warning", "f": "critical"}
-    assert "".join(each for each in results if threshold.accepts(words[each])) == counted
+    first, *others = ({"p": PASS, "w": WARN, "c": FAIL}[letter] for letter in results)
+    check, found = LocalCheck(definition, "", "api", status=first.status), ""
+    for result in others:
+        if counted := counted_result(check, result):
+            check.status = counted.status
+        found += check.status[0]
+    assert found == statuses
 
 
 async def test_results_below_the_threshold_are_not_reported() -> None:

@@ -182,7 +182,7 @@ async def test_a_service_registered_again_before_its_removal_was_synced(
     assert list(await catalog.checks()) == ["b"]
 
 
-async def test_status_is_written_at_once_and_output_later(
+async def test_only_an_output_that_keeps_changing_is_written_later(
     clock: ManualClock, catalog: Catalog
 ) -> None:
     local = make_local(clock, check_update_interval_ns=60 * SECOND)
@@ -193,12 +193,15 @@ async def test_status_is_written_at_once_and_output_later(
         local.update_ttl("c", "passing", "one")
         await clock.settle()
         assert (await catalog.checks())["c"].output == "one"
+        written = []
         for number in range(25):
             local.update_ttl("c", "passing", f"later {number}")
             await clock.advance(1)
-        assert (await catalog.checks())["c"].output == "one"
+            written.append((await catalog.checks())["c"].output)
+        assert written[:6] == [f"later {number}" for number in range(6)]
+        assert len(set(written)) < 15
         assert state_of(local, "c")[1] == "later 24"
-        await clock.advance(66)
+        await clock.advance(90)
         assert (await catalog.checks())["c"].output == "later 24"
         local.update_ttl("c", "passing", "newest")
         local.update_ttl("c", "critical", "down")
@@ -222,12 +225,37 @@ async def test_a_full_sync_does_not_write_deferred_output(
     local: LocalState, sync: AntiEntropy, catalog: Catalog
 ) -> None:
     await local.add_check(ttl("c"))
-    local.update_ttl("c", "passing", "one")
-    await local.flush()
-    local.update_ttl("c", "passing", "two")
+    for number in range(25):
+        local.update_ttl("c", "passing", str(number))
+        await local.flush()
     catalog.taken()
     await sync.sync_full()
     assert catalog.taken() == []
+
+
+async def test_checks_get_the_new_name_and_tags_of_their_service(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog
+) -> None:
+    for definition in (service("web", ttl("c"), id="a"), service("shop", id="a", tags=("v2",))):
+        await local.add_service(definition)
+        await local.flush()
+    check = (await catalog.checks())["c"]
+    assert (check.service_name, check.service_tags) == ("shop", ("v2",))
+
+
+async def test_a_failure_that_the_catalog_lacks_is_announced(
+    local: LocalState, catalog: Catalog, clock: ManualClock
+) -> None:
+    announced: list[bool] = []
+    await local.add_check(ttl("c", 10, status="passing"))
+    async with running(local, make_sync(local, catalog, announce=announced.append)):
+        await clock.advance(9)
+        catalog.down = True
+        await clock.advance(5)
+        assert announced == [True]
+        catalog.down = False
+        await clock.advance(1)
+        assert (announced, (await catalog.checks())["c"].status) == ([True, False], "critical")
 
 
 async def test_a_full_sync_reverts_changes_by_other_clients(

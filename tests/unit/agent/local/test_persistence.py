@@ -33,8 +33,7 @@ def files(data_dir: Path) -> dict[str, int]:
     """Return the number of stored records of each kind."""
     file = RecordFile(data_dir / "registrations")
     file.read()
-    counts = {kind: len(file.values(kind)) for kind in ("services", "checks")}
-    return counts | {"checks/state": len(list(data_dir.glob("checks/state/*")))}
+    return {kind: len(file.values(kind)) for kind in ("services", "checks")}
 
 
 async def restarted(clock: ManualClock, data_dir: Path, **options: object) -> LocalState:
@@ -58,7 +57,7 @@ async def test_registrations_survive_a_restart(tmp_path: Path, clock: ManualCloc
     assert second.checks["_node_maintenance"].definition.notes == "upgrade"
     assert second.checks["_service_maintenance:web/1"].type_name == "maintenance"
     assert second.checks["a"].service_name == "web"
-    # The status from before the restart may be wrong by now.
+    # No state was stored, and the status from the registration may be wrong by now.
     assert state_of(second, "a") == ("critical", "")
     assert second.services["web/1"].source == "api"
 
@@ -69,12 +68,12 @@ async def test_removals_survive_a_restart(tmp_path: Path, clock: ManualClock) ->
     await first.add_service(service("web", ttl("b")), replace_checks=True)
     await first.add_check(ttl("c"))
     await first.remove_check("c")
-    assert files(tmp_path) == {"services": 1, "checks": 1, "checks/state": 0}
+    assert files(tmp_path) == {"services": 1, "checks": 1}
     await first.remove_service("web")
     second = await restarted(clock, tmp_path)
     assert not second.services
     assert not second.checks
-    assert files(tmp_path) == {"services": 0, "checks": 0, "checks/state": 0}
+    assert files(tmp_path) == {"services": 0, "checks": 0}
 
 
 async def test_ttl_states_survive_until_they_expire(tmp_path: Path, clock: ManualClock) -> None:
@@ -87,13 +86,13 @@ async def test_ttl_states_survive_until_they_expire(tmp_path: Path, clock: Manua
     await clock.advance(10)
     second = await restarted(clock, tmp_path)
     assert state_of(second, "long") == ("warning", "new")
-    assert state_of(second, "short") == ("critical", "")
+    assert state_of(second, "short") == ("critical", "TTL expired")
     assert state_of(second, "silent") == ("critical", "")
     async with running(second):
         await clock.advance(61)
         assert state_of(second, "long")[1].endswith("follows): new")
         await second.remove_service("web")
-    assert files(tmp_path) == {"services": 0, "checks": 0, "checks/state": 0}
+    assert files(tmp_path) == {"services": 0, "checks": 0}
 
 
 async def test_ttl_states_of_checks_from_files(tmp_path: Path, clock: ManualClock) -> None:
@@ -102,7 +101,7 @@ async def test_ttl_states_of_checks_from_files(tmp_path: Path, clock: ManualCloc
     await first.start(definitions)
     async with running(first):
         first.update_ttl("a", "passing", "fine")
-    assert files(tmp_path) == {"services": 0, "checks": 0, "checks/state": 1}
+    assert files(tmp_path) == {"services": 0, "checks": 0}
     second = make_local(clock, data_dir=tmp_path)
     await second.start(definitions)
     assert state_of(second, "a") == ("passing", "fine")
@@ -110,7 +109,7 @@ async def test_ttl_states_of_checks_from_files(tmp_path: Path, clock: ManualCloc
     await third.start()
     async with running(third):
         pass
-    assert files(tmp_path)["checks/state"] == 0  # its check no longer exists
+    assert (tmp_path / "check-states").read_bytes() == b""  # its check no longer exists
 
 
 async def test_files_win_over_registrations(tmp_path: Path, clock: ManualClock) -> None:
@@ -122,7 +121,7 @@ async def test_files_win_over_registrations(tmp_path: Path, clock: ManualClock) 
     found = second.services["web"]
     assert (found.definition.port, found.source) == (2, "file")
     assert second.checks["a"].definition.notes == "file"
-    assert files(tmp_path) == {"services": 1, "checks": 0, "checks/state": 0}
+    assert files(tmp_path) == {"services": 1, "checks": 0}
 
 
 async def test_a_check_from_a_file_for_a_registered_service(
@@ -193,20 +192,13 @@ async def test_a_directory_that_cannot_be_written(tmp_path: Path, clock: ManualC
     assert not local.services
 
 
-async def test_many_states_cause_few_writes(
-    tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    written: list[int] = []
+async def test_many_states_cause_few_writes(tmp_path: Path, clock: ManualClock) -> None:
     local = await restarted(clock, tmp_path)
     await local.add_check(ttl("a"))
-    monkeypatch.setattr(
-        "registry.agent.local.persistence._write_files",
-        lambda path, states: (written.append(len(states)), _write_files(path, states))[1],
-    )
     async with running(local):
         for number in range(500):
             local.update_ttl("a", "passing", str(number))
-    assert sum(written) < 5
+    assert (tmp_path / "check-states").read_bytes().count(b"\n") < 5
     second = await restarted(clock, tmp_path)
     assert state_of(second, "a") == ("passing", "499")
 

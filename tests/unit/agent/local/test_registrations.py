@@ -59,8 +59,7 @@ async def test_registering_again_keeps_state_and_other_checks(local: LocalState)
     assert state_of(local, "a") == ("passing", "fine")
     await local.add_service(service("web", ttl("c")))
     assert list(local.checks) == ["a", "b", "c"]
-    assert local.checks["a"].service_tags == ("v2",), "only checks in the registration change"
-    assert local.checks["c"].service_tags == ()
+    assert [check.service_tags for check in local.checks.values()] == [(), (), ()]
 
 
 async def test_replacing_checks_keeps_maintenance(local: LocalState) -> None:

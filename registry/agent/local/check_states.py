@@ -1,0 +1,224 @@
+"""Stores the states of all checks, so that a restart of the agent changes none of them.
+
+The file `check-states` has one line of JSON for each change; the last line of a check counts. Lines
+are not synced: the system's cache outlives the process, and after a reboot no state is trusted.
+
+Earlier versions stored the reports of TTL checks in `checks/state/`. The first write removes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from registry.agent.checks.scheduler import period_s
+from registry.agent.clock import Clock, Wakeup
+from registry.agent.local.records import CheckProgress, LocalCheck
+from registry.private_files import (
+    make_private_directory,
+    open_private,
+    remove_tree,
+    replace_private_file,
+)
+from registry.tasks import wait_despite_cancellation
+from registry.values.catalog import CRITICAL
+
+logger = logging.getLogger("registry.agent")
+
+#: A stored state is trusted until the check's next run is overdue by this time.
+OVERDUE_S_MAX = 60.0
+#: Results that change neither a status nor a counter share one write for this time.
+WRITE_INTERVAL_S = 1.0
+#: The file is rewritten when it has doubled, and is at least this long.
+REWRITE_BYTES_MIN = 256 * 1024
+
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+
+class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The state of one check. Times are seconds since 1970. No status: the check was removed."""
+
+    check_id: str
+    status: str = ""
+    output: str = ""
+    boot_id: str = ""
+    probe: int | None = None
+    saved_at: float = 0.0
+    trusted_until: float = 0.0
+    ran_at: float | None = None
+    critical_since: float | None = None
+    successes: int = 0
+    failures: int = 0
+
+
+class _OldReport(msgspec.Struct, frozen=True):
+    check_id: str
+    status: str
+    output: str
+
+
+_encode = msgspec.json.Encoder().encode
+
+
+def boot_id() -> str:
+    """Return a text that changes when the host reboots."""
+    try:
+        return _BOOT_ID.read_text().strip()
+    except OSError:  # not Linux; if the minute is rounded otherwise, states are only lost
+        return str(round((time.time() - time.monotonic()) / 60))
+
+
+class CheckStates:
+    """The stored states of `checks`. Call `load` first. Without a directory nothing is stored."""
+
+    def __init__(
+        self, data_dir: Path | None, checks: Mapping[str, LocalCheck], clock: Clock
+    ) -> None:
+        self._file = None if data_dir is None else _StateFile(data_dir)
+        self._checks, self._clock = checks, clock
+        self._boot_id = ""
+        self._changed: set[str] = set()
+        self._has_changes = asyncio.Event()
+        self._is_urgent = Wakeup(clock)
+
+    async def load(self) -> dict[str, CheckState]:
+        """Return the stored states by id. Damaged ones are skipped."""
+        if self._file is None:
+            return {}
+        self._boot_id, states = await asyncio.to_thread(self._file.read)
+        return states
+
+    def restore(self, check: LocalCheck, state: CheckState) -> None:
+        """Give the check its stored state, or make it critical if that cannot be trusted."""
+        wall, now = self._clock.wall(), self._clock.monotonic()
+        is_same_probe = state.probe in (None, check.probe)
+        # A TTL check has its own deadline.
+        is_recent = wall <= state.trusted_until or (is_same_probe and check.definition.ttl_ns)
+        if state.boot_id != self._boot_id or state.saved_at > wall + 1 or not is_recent:
+            check.status = CRITICAL
+            return
+        check.status, check.output = state.status, state.output
+        if state.critical_since is not None:
+            check.critical_since = state.critical_since - wall + now
+        if is_same_probe:
+            ran_at = None if state.ran_at is None else state.ran_at - wall + now
+            check.progress = CheckProgress(ran_at, state.successes, state.failures)
+
+    def note(self, check_id: str, *, is_urgent: bool = True) -> None:
+        """Store the check's state or removal soon, without waiting."""
+        if self._file is not None:
+            self._changed.add(check_id)
+            self._has_changes.set()
+            if is_urgent:
+                self._is_urgent.set()
+
+    async def run(self) -> None:
+        """Write changes until cancelled."""
+        while True:
+            await self._has_changes.wait()
+            await self._is_urgent.wait(WRITE_INTERVAL_S)
+            await self.flush()
+
+    async def flush(self) -> None:
+        self._has_changes.clear()
+        changed, self._changed = self._changed, set()
+        if self._file is not None and changed:
+            states = [self._state_of(check_id) for check_id in changed]
+            work = asyncio.get_running_loop().run_in_executor(None, self._file.write, states)
+            await wait_despite_cancellation(work)
+
+    def _state_of(self, check_id: str) -> CheckState:
+        if (check := self._checks.get(check_id)) is None:
+            return CheckState(check_id=check_id)
+        wall, progress, since = self._clock.wall(), check.progress, check.critical_since
+        offset = wall - self._clock.monotonic()
+        ran_at = None if progress.ran_at is None else progress.ran_at + offset
+        due = wall if ran_at is None else ran_at + period_s(check.definition)
+        return CheckState(
+            check_id=check_id,
+            status=check.status,
+            output=check.output,
+            boot_id=self._boot_id,
+            probe=check.probe,
+            saved_at=wall,
+            trusted_until=due + OVERDUE_S_MAX,
+            ran_at=ran_at,
+            critical_since=None if since is None else since + offset,
+            successes=progress.successes,
+            failures=progress.failures,
+        )
+
+
+class _StateFile:
+    """The methods block, and must not run at the same time. Each line starts with its checksum."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._path, self._old_directory = data_dir / "check-states", data_dir / "checks" / "state"
+        self._lines: dict[str, bytes] = {}
+        self._room_bytes = 0  # until the next rewrite
+        self._has_failed = False
+
+    def read(self) -> tuple[str, dict[str, CheckState]]:
+        """Return the id of this boot, and the states."""
+        boot, states = boot_id(), {}
+        with suppress(OSError):
+            for line in self._path.read_bytes().splitlines():
+                with suppress(ValueError):
+                    if line[:9] == _checksum(line[9:]):
+                        state = msgspec.json.decode(line[9:], type=CheckState)
+                        states[state.check_id] = state
+        states |= {state.check_id: state for state in self._old_states(boot)}
+        return boot, {check_id: state for check_id, state in states.items() if state.status}
+
+    def _old_states(self, boot: str) -> Iterator[CheckState]:
+        booted_at = time.time() - time.monotonic()
+        for path in self._old_directory.glob("*"):
+            with suppress(OSError, ValueError):
+                old = msgspec.json.decode(path.read_bytes(), type=_OldReport)
+                ran_at = path.stat().st_mtime
+                yield CheckState(
+                    **msgspec.structs.asdict(old),
+                    boot_id=boot if ran_at > booted_at else "",
+                    ran_at=ran_at,
+                )
+
+    def write(self, states: list[CheckState]) -> None:
+        """Store changes. After an error, the file is removed: it would have outdated states."""
+        lines = [_checksum(raw) + raw + b"\n" for raw in map(_encode, states)]
+        for state, line in zip(states, lines, strict=True):
+            if state.status:
+                self._lines[state.check_id] = line
+            else:
+                self._lines.pop(state.check_id, None)
+        self._room_bytes -= sum(map(len, lines))
+        try:
+            if self._room_bytes < 0:
+                self._rewrite()
+            else:
+                with open(self._path, "ab", opener=open_private) as file:
+                    file.writelines(lines)
+            self._has_failed = False
+        except OSError as error:
+            if not self._has_failed:
+                logger.error("cannot store the states of checks: error=%s", error)
+            self._has_failed, self._room_bytes = True, 0
+            with suppress(OSError):
+                self._path.unlink()
+
+    def _rewrite(self) -> None:
+        content = b"".join(self._lines.values())
+        make_private_directory(self._path.parent)
+        replace_private_file(self._path, content)
+        remove_tree(self._old_directory)
+        self._room_bytes = max(len(content), REWRITE_BYTES_MIN)
+
+
+def _checksum(raw: bytes) -> bytes:
+    return b"%08x " % zlib.crc32(raw)
