@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from registry.config.values import AgentConfig
-from registry.state.operator import AutopilotSettings
+from registry.state.operator import NO_MIN_QUORUM, AutopilotSettings
 
 
 def configured_autopilot(config: AgentConfig) -> AutopilotSettings:
-    return AutopilotSettings(**asdict(config.autopilot))
+    min_quorum = (config.autopilot.min_quorum or NO_MIN_QUORUM) if config.has_min_quorum else 0
+    return AutopilotSettings(**asdict(replace(config.autopilot, min_quorum=min_quorum)))

@@ -85,6 +85,7 @@ COMMANDS = {
     "operator autopilot get-config": ("operator", "Show the settings of autopilot"),
     "operator autopilot set-config": ("operator", "Change the settings of autopilot"),
     "operator migrate": ("operator", "Move the log to PostgreSQL, etcd or Raft"),
+    "operator ok-to-stop": ("operator", "Tell whether an agent can be stopped now"),
     "operator raft list-peers": ("operator", "List the servers in the Raft configuration"),
     "operator raft remove-peer": ("operator", "Remove a server from the Raft configuration"),
     "operator raft transfer-leader": ("operator", "Make another server the leader"),

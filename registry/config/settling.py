@@ -105,8 +105,13 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
     # A transaction must be able to hold at least one value of the allowed size.
     largest = max(config.limits.txn_max_req_len, config.limits.kv_max_value_size)
     local_scripts = given.get("enable_local_script_checks", config.enable_script_checks)
+    has_min_quorum = "min_quorum" in given.get("autopilot", ())
+    expected = config.bootstrap_expect if config.bootstrap_expect > 1 else 0
+    min_quorum = config.autopilot.min_quorum if has_min_quorum else expected
     return replace(
         config,
+        autopilot=replace(config.autopilot, min_quorum=min_quorum),
+        has_min_quorum=has_min_quorum,
         leave_on_terminate=given.get("leave_on_terminate", not config.server),
         skip_leave_on_interrupt=given.get("skip_leave_on_interrupt", config.server),
         enable_local_script_checks=local_scripts,

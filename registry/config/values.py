@@ -339,6 +339,7 @@ class AgentConfig(Struct, frozen=True):
     gossip_wan: Annotated[Gossip, flat("GossipWAN*")] = GOSSIP_WAN
     http_config: HttpConfig = HttpConfig()
     key_file: Annotated[str, RELOADS] = ""
+    has_min_quorum: Annotated[bool, NO_KEY] = False  # whether a file sets autopilot.min_quorum
     leave_on_terminate: Annotated[bool, flat("LeaveOnTerm")] = True
     limits: Annotated[LimitsConfig, flat("*")] = LimitsConfig()
     log_level: Annotated[str, RELOADS] = "INFO"

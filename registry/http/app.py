@@ -29,7 +29,12 @@ LATE: dict[tuple[str, ...], tuple[str, ...]] = {
     ("/v1/coordinate/",): ("endpoints.coordinate",),
     ("/v1/event/",): ("endpoints.event",),
     ("/v1/internal/ui/",): ("ui.",),
-    ("/v1/operator/",): ("endpoints.autopilot", "endpoints.keyring", "endpoints.operator"),
+    ("/v1/operator/",): (
+        "endpoints.autopilot",
+        "endpoints.keyring",
+        "endpoints.ok_to_stop",
+        "endpoints.operator",
+    ),
     ("/v1/query",): ("endpoints.query",),
     ("/v1/session/",): ("endpoints.session",),
     ("/v1/snapshot",): ("endpoints.snapshot",),

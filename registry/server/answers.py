@@ -16,8 +16,9 @@ from registry.acl.filtering import Filtered
 from registry.errors import NoPath, NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
+from registry.server import readiness
 from registry.server.access import usage_calls
-from registry.server.autopilot import AutopilotReport
+from registry.server.autopilot import AutopilotReport, min_quorum
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, PeersAnswer, peers_answer
 from registry.server.rpc import calls
 from registry.state.access.prepared import without_token
@@ -52,6 +53,8 @@ async def facts(server: Server, call: calls.FactsCall) -> calls.ServerFacts:
             for each in configuration.servers
         ],
         log=server.log_status(),
+        autopilot=server.settings.autopilot,
+        default_min_quorum=min_quorum(0, configuration, server.known_servers()),
     )
 
 
@@ -87,8 +90,10 @@ async def autopilot_health(server: Server, call: calls.AutopilotCall) -> Autopil
     driver = server.driver
     if not driver.is_leader:
         raise NotLeader(driver.leader_id)
+    found = await readiness.ask_voters(server) if call.with_readiness else {}
     return msgspec.structs.replace(
         server.duties.autopilot.report(),
+        readiness=found,
         term=driver.term,
         commit_index=driver.commit_index,
         log=server.log_status(),
@@ -199,6 +204,7 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.SealCall: migration_step,
     calls.MovedCall: migration_step,
     calls.AutopilotCall: autopilot_health,
+    calls.ReadinessCall: readiness.own_readiness,
     calls.AclBootstrapCall: bootstrap_acl,
     calls.AclReplicationCall: acl_replication,
     calls.DumpCall: open_dump,

@@ -1,7 +1,7 @@
 """Autopilot: the leader watches the health of the servers, promotes new ones and removes dead ones.
 
-A learner becomes a voter once it has been healthy for a while. A dead server is removed if the
-quorum stays safe.
+A learner becomes a voter once it has been healthy for a while. A dead server is removed if enough
+voters remain (`min_quorum`). So by default it keeps its vote until it returns or is replaced.
 
     pool (alive?) ─┐
     progress ──────┼─> rules ─> health, since when ─┬─> report (`/v1/operator/autopilot/health`)
@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -33,7 +34,7 @@ from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.quorum import majority
 from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.server.members import MemberPool, ServerMember, servers_of
-from registry.server.rpc.confirmation import is_responding
+from registry.server.rpc.confirmation import CONTACT_MAX_MS, is_responding
 from registry.state.operator import AutopilotSettings
 from registry.tasks import is_set_within
 from registry.values.durations import MILLISECOND, SECOND
@@ -78,6 +79,14 @@ class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
     stable_since_ms: int
 
 
+class Readiness(msgspec.Struct, frozen=True):
+    """Whether the cluster could rely on a server just now. See `registry.server.readiness`."""
+
+    problem: str = ""  # completes a sentence that starts with the server's name
+    #: The ids of the voters that it cannot reach.
+    unreached: tuple[str, ...] = ()
+
+
 class AutopilotReport(msgspec.Struct, frozen=True):
     """The health of all servers, in the order of the Raft configuration (R-64)."""
 
@@ -88,6 +97,8 @@ class AutopilotReport(msgspec.Struct, frozen=True):
     term: int = 0
     commit_index: int = 0
     log: LogStatus = LogStatus()
+    #: Of each voter by id, if the caller has asked for it and the leader's version has it.
+    readiness: dict[str, Readiness] = {}
 
 
 class HealthChange(msgspec.Struct, frozen=True):
@@ -138,6 +149,35 @@ def is_healthy(outlook: Outlook, server_id: str) -> bool:
     )
 
 
+def expected_servers(configuration: Configuration, members: Iterable[ServerMember]) -> int:
+    """The highest `bootstrap_expect` of the peers. Servers that came later often have none."""
+    peers = {server.id for server in configuration.servers}
+    return max((each.expect for each in members if each.id in peers), default=0)
+
+
+def min_quorum(chosen: int, configuration: Configuration, members: Iterable[ServerMember]) -> int:
+    """The fewest voters that the removal of a dead one may leave (R-63)."""
+    if chosen:
+        return max(0, chosen)
+    voters, expected = len(voter_ids(configuration)), expected_servers(configuration, members)
+    if voters < expected:
+        # An operator has shrunk the cluster. An even number of voters survives no more failures
+        # than one voter less, so a dead server may still go when its replacement votes.
+        return min(expected, max(3, voters - 1 + voters % 2))
+    # Also if the cluster has grown from one server: two voters survive no failure.
+    return max(expected, 3) if voters >= 3 else expected
+
+
+def lacks_voter(outlook: Outlook) -> bool:
+    """Return whether a server has left, and the cluster survives one failure less until it is back.
+
+    If a second one leaves, or `min_quorum` is lowered, the cluster counts as shrunk on purpose.
+    """
+    voters = len(voter_ids(outlook.configuration))
+    expected = expected_servers(outlook.configuration, outlook.members)
+    return voters % 2 == 0 and voters < min(expected, outlook.settings.min_quorum or expected)
+
+
 def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
     """How many more voters may fail before writes stop (R-64). A log engine needs only one."""
     voters = [server for server in servers if server.voter]
@@ -148,9 +188,10 @@ def failure_tolerance(servers: Iterable[ServerHealth], engine: str) -> int:
 def promotions(outlook: Outlook, since: Mapping[str, HealthChange]) -> dict[str, float]:
     """When each healthy learner may become a voter if it stays healthy (R-62).
 
-    Returns monotonic times in seconds, by server id.
+    Returns monotonic times in seconds, by server id. A missing voter is replaced without a wait:
+    the majority stays the same, so even an unstable server can only help.
     """
-    wait_s = outlook.settings.server_stabilization_time_ns / SECOND
+    wait_s = 0 if lacks_voter(outlook) else outlook.settings.server_stabilization_time_ns / SECOND
     due: dict[str, float] = {}
     for server in outlook.configuration.servers:
         member, known = outlook.member(server.id), since.get(server.id)
@@ -189,10 +230,13 @@ def next_removal(outlook: Outlook) -> Removal | None:
         if removal.member_name and removal.server.role is VotingRole.LEARNER:
             return removal
     voters = len(voter_ids(outlook.configuration))
-    is_risk = voters - len(dead) < outlook.settings.min_quorum or len(dead) > (voters - 1) // 2
-    if unwanted and is_risk:
+    if voters <= min_quorum(outlook.settings.min_quorum, outlook.configuration, outlook.members):
+        unwanted = [each for each in unwanted if each.server.role is VotingRole.LEARNER]
+    if len(dead) > (voters - 1) // 2:
         logger.debug("too many dead servers to remove: dead=%d voters=%d", len(dead), voters)
-    return None if is_risk or not unwanted else unwanted[0]
+        return None
+    # A server that gossip lists as failed is the most likely one to return, so it goes last.
+    return min(unwanted, key=lambda removal: bool(removal.member_name), default=None)
 
 
 def _is_replaced(outlook: Outlook, removal: Removal) -> bool:
@@ -244,11 +288,18 @@ class Autopilot:
 
     def __post_init__(self) -> None:
         self._since: dict[str, HealthChange] = {}
+        self._absent_at_s: dict[str, float] = {}  # when each server was last found absent
         self._wake = asyncio.Event()
 
     def begin(self) -> None:
         """Start a new leadership: clear the history of an earlier one."""
         self._since.clear()
+        self._absent_at_s.clear()
+
+    def has_just_returned(self, server_id: str) -> bool:
+        """Return whether a server was absent within the stabilization time."""
+        wait_s = self.settings().server_stabilization_time_ns / SECOND
+        return self.monotonic() < self._absent_at_s.get(server_id, -math.inf) + wait_s
 
     def act_soon(self) -> None:
         """Run the next step now: a server has joined, so a dead one may be removed."""
@@ -292,11 +343,17 @@ class Autopilot:
         servers = tuple(self._shown(outlook, s) for s in outlook.configuration.servers)
         is_healthy_all = bool(servers) and all(server.healthy for server in servers)
         tolerance = failure_tolerance(servers, outlook.configuration.segment.engine)
-        return AutopilotReport(is_healthy_all, tolerance, servers)
+        return AutopilotReport(is_healthy_all and not lacks_voter(outlook), tolerance, servers)
 
     def _update_health(self, outlook: Outlook) -> None:
         now = self.monotonic(), self.wall_ms()
         before, self._since = self._since, {}
+        self._absent_at_s = {
+            peer: now[0]
+            if view.silence_ms >= CONTACT_MAX_MS
+            else self._absent_at_s.get(peer, -math.inf)
+            for peer, view in outlook.followers.items()
+        }
         for server in outlook.configuration.servers:
             healthy = is_healthy(outlook, server.id)
             known = self._since[server.id] = before.get(server.id) or HealthChange(healthy, *now)

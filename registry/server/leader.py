@@ -31,7 +31,7 @@ from registry.state.kv import (
     next_reap_ms,
 )
 from registry.state.level import RaiseLevel, has_level
-from registry.state.operator import AutopilotSettings, GetAutopilot
+from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,
@@ -153,7 +153,7 @@ class LeaderDuties:
 
     def _autopilot_settings(self) -> AutopilotSettings:
         _, record = GetAutopilot().run(self._machine.reader)
-        return self._server.settings.autopilot if record is None else record.settings
+        return settings_in_force(self._server.settings.autopilot, record)
 
     async def _lead(self) -> None:
         self.autopilot.begin()

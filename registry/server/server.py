@@ -73,7 +73,7 @@ from registry.state.base import (
 )
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
-from registry.state.level import RaiseLevel
+from registry.state.level import RaiseLevel, has_level
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -398,7 +398,12 @@ class Server:
     def _validate_level(self, level: int) -> None:
         needs = level, self.driver.configuration
         if needs != self._level_found and not self._log_has_level(level):
-            validate_level(level, needs[1].servers, self.server_members())
+            servers, members = needs[1].servers, self.server_members()
+            if has_level(self.machine.reader, level):
+                # A restart forgets a dead server's tags. It had the level when the state got it.
+                known = {member.id for member in members}
+                servers = tuple(server for server in servers if server.id in known)
+            validate_level(level, servers, members)
             self._level_found = needs
 
     def _log_has_level(self, level: int) -> bool:

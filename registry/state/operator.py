@@ -16,6 +16,10 @@ from registry.values.bounds import Unsigned
 
 _KEY = "autopilot"
 
+#: The `min_quorum` of an operator who has chosen 0. A stored 0 means that none was chosen: earlier
+#: versions stored it along with every other setting. They treat -1 like 0.
+NO_MIN_QUORUM = -1
+
 
 class AutopilotSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Times are in nanoseconds."""
@@ -36,6 +40,16 @@ class AutopilotRecord(msgspec.Struct, frozen=True, kw_only=True):
     settings: AutopilotSettings
     create_index: int
     modify_index: int
+
+
+def settings_in_force(
+    configured: AutopilotSettings, record: AutopilotRecord | None
+) -> AutopilotSettings:
+    """The stored settings, or else those of the configuration files."""
+    if record is None:
+        return configured
+    min_quorum = record.settings.min_quorum or configured.min_quorum
+    return msgspec.structs.replace(record.settings, min_quorum=min_quorum)
 
 
 _TABLE: Table[AutopilotRecord] = Table("operator", AutopilotRecord)

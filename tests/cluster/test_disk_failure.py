@@ -124,11 +124,9 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
     (plugins / "faulty_disk.py").write_text(PLUGIN)
     faulty = ("-storage-engine=faulty", f"-plugin-dir={plugins}")
     single = AgentProcess(root / "single", arguments=("-server", "-bootstrap", *faulty))
-    # Otherwise autopilot removes a server that restarts slowly, and the next failure is one of two.
-    config = {"autopilot": {"min_quorum": 3}}
     with (
         single,
-        ClusterOnChosenEngine(root / "cluster", arguments=faulty, config=config) as cluster,
+        ClusterOnChosenEngine(root / "cluster", arguments=faulty) as cluster,
     ):
         yield Servers(single, cluster)
 

@@ -197,11 +197,8 @@ def network() -> Iterator[NamespaceNetwork]:
 def running(
     network: NamespaceNetwork, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[AgentCluster]:
-    # Autopilot would remove a server that is cut off, and restore its vote only long after its
-    # return.
-    config = {"autopilot": {"cleanup_dead_servers": IS_LONG}}
     root = tmp_path_factory.mktemp("network")
-    with network.cluster(root, clients=2, config=config) as cluster:
+    with network.cluster(root, clients=2) as cluster:
         yield cluster
 
 
@@ -266,9 +263,7 @@ def test_an_isolated_leader_steps_down_and_rejoins(
 
         wait_until(
             lambda: (
-                serf_health(stays, goes) == "critical"
-                # After its removal by autopilot, a server is deregistered.
-                and serf_health(stays, leader) in ("critical", "" if IS_LONG else "critical")
+                serf_health(stays, goes) == "critical" and serf_health(stays, leader) == "critical"
             ),
             "the separated agents are marked as failed",
         )

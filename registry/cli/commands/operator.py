@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from registry.cli.command import CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import table
 from registry.errors import RegistryError
 from registry.goflags import Flag, boolean, unsigned
 
+if TYPE_CHECKING:
+    from registry.client import Response
+
 NO_CLIENT = "Error initializing client"
 
 AUTOPILOT_PATH = "/v1/operator/autopilot/configuration"
 LOG_PATH = "/v1/operator/log"
+STOP_PATH = "/v1/operator/ok-to-stop"
 
 
 @command("operator raft list-peers [options]", no_client=NO_CLIENT)
@@ -116,6 +120,24 @@ def migrate(call: Invocation) -> int:
     return 2 if behind else 0
 
 
+@command("operator ok-to-stop [options] NODE", no_client=NO_CLIENT, flags_anywhere=True)
+def ok_to_stop(call: Invocation) -> int:
+    """Tells whether the cluster keeps accepting writes if the agent NODE stops now, and why. The
+    leader asks all servers for this. It also warns of certificates that expire soon.
+
+    The exit status is 0 for yes, 2 for no, and 1 for an error such as an unknown node.
+
+    $ registry operator ok-to-stop server-1 && systemctl stop registry
+    """
+    node = call.only_argument("NODE")
+    with fails_as("Error asking the cluster"):
+        found = call.client.request("GET", STOP_PATH, {"node": node}, accept=(200, 409)).json()
+    print(f"Yes, {node} can be stopped." if found["OK"] else f"No, do not stop {node} now.")
+    for line in (*found["Reasons"], *(f"Warning: {each}" for each in found["Warnings"])):
+        print(f"  {line}")
+    return 0 if found["OK"] else 2
+
+
 def _duration_text(value: str) -> str:
     """Return the text unchanged after checking that it is a valid duration."""
     try:
@@ -150,7 +172,11 @@ _SETTING_FLAGS = (
         "A server that is this many entries behind is unhealthy.",
         _count,
     ),
-    Flag("min-quorum", "Keep dead servers if fewer voters than this would remain.", _count),
+    Flag(
+        "min-quorum",
+        "Keep dead servers if fewer voters would remain; at first bootstrap_expect.",
+        _count,
+    ),
     Flag(
         "server-stabilization-time",
         "How long a new server must be healthy before it votes.",
@@ -168,7 +194,7 @@ _SETTINGS = {flag.name: flag.name.title().replace("-", "") for flag in _SETTING_
 @command("operator autopilot get-config [options]", no_client=NO_CLIENT)
 def get_config(call: Invocation) -> None:
     """Shows the settings for new and dead servers."""
-    settings = _autopilot(call)
+    settings = _autopilot(call).json()
     for name in _SETTINGS.values():
         value = settings[name]
         if isinstance(value, bool):
@@ -176,15 +202,17 @@ def get_config(call: Invocation) -> None:
         print(f'{name} = "{value}"' if name.endswith("Tag") else f"{name} = {value}")
 
 
-def _autopilot(call: Invocation) -> Any:
+def _autopilot(call: Invocation) -> Response:
     with fails_as("Error querying Autopilot configuration"):
-        return call.client.get(AUTOPILOT_PATH).json()
+        return call.client.get(AUTOPILOT_PATH)
 
 
 @command("operator autopilot set-config [options]", *_SETTING_FLAGS, no_client=NO_CLIENT)
 def set_config(call: Invocation) -> int:
     """Changes the given settings and keeps the others."""
-    settings = _autopilot(call)
+    response = _autopilot(call)
+    settings = response.json()
+    settings.pop(response.headers.get("x-registry-default"), None)  # so that it stays a default
     settings |= {_SETTINGS[flag]: call[flag] for flag in _SETTINGS if flag in call.flags.given}
     with fails_as("Error setting Autopilot configuration"):
         # Check-and-set: another client may have changed the settings in between.

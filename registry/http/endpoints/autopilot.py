@@ -18,13 +18,14 @@ from registry.http.shapes.log_status import WithLogStatus, log_field
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.server.autopilot import ServerHealth
-from registry.server.rpc.calls import AutopilotCall
+from registry.server.rpc.calls import AutopilotCall, FactsCall
 from registry.state.operator import (
+    NO_MIN_QUORUM,
     UNSET_INDEX,
-    AutopilotRecord,
     AutopilotSettings,
     GetAutopilot,
     SetAutopilot,
+    settings_in_force,
 )
 from registry.values.api_names import spelled
 from registry.values.durations import MILLISECOND, format_duration, parse_duration
@@ -89,19 +90,28 @@ class AutopilotStateObject(WithLogStatus):
 
 
 @routes.get("/v1/operator/autopilot/configuration", *READ, Answer(AutopilotObject))
-async def get_settings(request: ApiRequest) -> dict[str, Any]:
-    """Return the autopilot settings."""
+async def get_settings(request: ApiRequest) -> ApiResponse:
+    """Return the autopilot settings.
+
+    The header `X-Registry-Default: MinQuorum` says that this setting follows `bootstrap_expect`.
+    It keeps doing so if a write leaves it out.
+    """
     at_once = replace(request.options, min_index=0, wait_ms=0)
-    record = (await request.agent.read(GetAutopilot(), at_once)).value or AutopilotRecord(
-        settings=configured_autopilot(request.agent.config),
-        create_index=_FIRST_INDEX,
-        modify_index=_FIRST_INDEX,
-    )
+    record = (await request.agent.read(GetAutopilot(), at_once)).value
+    facts = await request.agent.backend.ask(FactsCall())
+    configured = facts.autopilot or configured_autopilot(request.agent.config)
+    settings = settings_in_force(configured, record)
     shown = {}
     for name, field in _SETTINGS.items():
-        value = getattr(record.settings, field.name)
+        value = getattr(settings, field.name)
         shown[name] = format_duration(value) if field.name.endswith("_ns") else value
-    return {**shown, "CreateIndex": record.create_index, "ModifyIndex": record.modify_index}
+    shown["MinQuorum"] = max(0, settings.min_quorum or facts.default_min_quorum)
+    shown["CreateIndex"] = record.create_index if record else _FIRST_INDEX
+    shown["ModifyIndex"] = record.modify_index if record else _FIRST_INDEX
+    response = json_response(shown)
+    if not settings.min_quorum:
+        response.headers.append(("X-Registry-Default", "MinQuorum"))
+    return response
 
 
 @routes.put(
@@ -137,6 +147,8 @@ def _read_settings(body: Any) -> AutopilotSettings:
             raise ValueError(f'json: unknown field "{name}"')
         if (field := known[name.lower()]) and value is not None:
             values[field.name] = _read_setting(name, value, field)
+    if values.get("min_quorum") == 0:
+        values["min_quorum"] = NO_MIN_QUORUM
     return AutopilotSettings(**values)
 
 

@@ -29,13 +29,14 @@ from registry.errors import RegistryError, RemoteProtocolError
 from registry.raft.membership import Seal
 from registry.raft.messages import Segment
 from registry.raft.shell.reports import LogStatus
-from registry.server.autopilot import AutopilotReport
+from registry.server.autopilot import AutopilotReport, Readiness
 from registry.server.bootstrap import PeersAnswer
 from registry.state.access import any_token, has_right, needs, servers_only, validate_declared
 from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.machine import encode_command, encode_query
+from registry.state.operator import AutopilotSettings
 from registry.state.pages import Pages
 from registry.state.prepared import ExecuteQuery, Execution
 from registry.state.results import decode_result
@@ -207,6 +208,9 @@ class ServerFacts(msgspec.Struct, frozen=True, array_like=True):
     configuration_index: int
     configuration: list[dict[str, Any]]
     log: LogStatus = LogStatus()
+    #: The autopilot settings of its files, and its default for `min_quorum`. None: an old version.
+    autopilot: AutopilotSettings | None = None
+    default_min_quorum: int = 0
 
 
 class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
@@ -222,7 +226,13 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
         is_operator = rights.observes or has_right(rights, "operator", "", "read")
         if is_operator or has_right(rights, "acl", "", "write"):
             return value
-        return msgspec.structs.replace(value, configuration=[], log=value.log.public())
+        return ServerFacts(
+            value.leader_address,
+            value.peer_addresses,
+            value.configuration_index,
+            configuration=[],
+            log=value.log.public(),
+        )
 
 
 class RemoveCall(LeaderCall[None], frozen=True, array_like=True):
@@ -323,10 +333,26 @@ class MovedCall(Call[None], frozen=True, array_like=True):
 
 
 class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
-    """Asks for the health of all servers as the leader sees it."""
+    """Asks for the health of all servers as the leader sees it.
+
+    With `with_readiness`, the leader first asks each voter, which may take some seconds.
+    """
 
     method = "autopilot"
     authorize = needs("operator", "read")
+
+    with_readiness: bool = False
+
+
+class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
+    """Asks the server with this id whether it has the entry at `index`, and whom it reaches."""
+
+    method = "raft.readiness"
+    authorize = any_token
+    ignores_token = True
+
+    server_id: str
+    index: int
 
 
 class LoginCall(LeaderCall[Token], frozen=True, array_like=True):

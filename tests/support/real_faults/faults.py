@@ -63,8 +63,7 @@ class RealFaults:
             replace(host, prefix=(*host.prefix, *prefix, f"FAULT_DATA={root}/server{number}/data"))
             for number, host in enumerate(network.hosts, 1)
         ]
-        # Otherwise autopilot removes a failed server, and the next fault hits one of two.
-        self.cluster = network.cluster(root, clients=1, config={"autopilot": {"min_quorum": 3}})
+        self.cluster = network.cluster(root, clients=1)
         for agent in self.cluster.agents:
             (agent.root / "clock").write_text("+0")
 

@@ -394,6 +394,21 @@ def test_autopilot(registry: RunCommand) -> None:
     )
 
 
+def test_ok_to_stop_says_no(registry: RunCommand) -> None:
+    unknown = registry("operator", "ok-to-stop", "nobody")
+    assert (unknown.status, unknown.out, 'Unknown node "nobody"' in unknown.err) == (1, "", True)
+    name = registry("members").out.splitlines()[1].split()[0]
+    reason = f"{name} is the only voter, so writes stop until it is back."
+    no = f"No, do not stop {name} now.\n  {reason}\n"
+    assert registry("operator", "ok-to-stop", name) == (2, no, "")
+
+
+def test_ok_to_stop_says_yes(cli: RunCommand, stub: Stub) -> None:
+    stub.answer("GET /v1/operator/ok-to-stop", {"OK": True, "Reasons": ["r"], "Warnings": ["w"]})
+    yes = "Yes, a can be stopped.\n  r\n  Warning: w\n"
+    assert cli("operator", "ok-to-stop", "a") == (0, yes, "")
+
+
 def test_a_concurrent_change_of_autopilot_is_not_overwritten(cli: RunCommand, stub: Stub) -> None:
     path = "/v1/operator/autopilot/configuration"
     stub.answer(f"GET {path}", {"ModifyIndex": 7, "MinQuorum": 0})

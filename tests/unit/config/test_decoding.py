@@ -64,7 +64,7 @@ def test_every_core_key_has_a_field() -> None:
 
 
 def test_every_field_has_a_key() -> None:
-    without_key = {"dev_mode", "plugin_dirs", REFUSED}
+    without_key = {"dev_mode", "has_min_quorum", "plugin_dirs", REFUSED}
     for path in fields_of(AgentConfig).keys() - without_key:
         assert path.removesuffix("_ns") in KEYS, path
 

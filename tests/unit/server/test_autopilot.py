@@ -20,10 +20,11 @@ from registry.server.autopilot import (
     Outlook,
     failure_tolerance,
     is_healthy,
+    min_quorum,
     next_removal,
 )
 from registry.server.members import servers_of
-from registry.state.operator import AutopilotSettings
+from registry.state.operator import NO_MIN_QUORUM, AutopilotSettings
 from registry.values.members import Member, MemberStatus
 from support.pool import FakePool, server_id, server_member
 from support.servers import until
@@ -261,7 +262,11 @@ class TestPruning:
         ("voters", "failed", "unknown", "changes", "expected"),
         [
             pytest.param("abc", "", "", {}, None, id="nobody-dead"),
-            pytest.param("abc", "b", "", {}, "b", id="one-of-three"),
+            pytest.param("abc", "b", "", {}, None, id="one-of-three"),
+            pytest.param("abc", "b", "", {"min_quorum": NO_MIN_QUORUM}, "b", id="no-minimum"),
+            pytest.param("abc", "b", "", {"min_quorum": 2}, "b", id="lower-minimum"),
+            pytest.param("abcdef", "be", "", {"min_quorum": 5}, "b", id="one-of-two-replaced"),
+            pytest.param("abcdef", "b", "e", {"min_quorum": 5}, "e", id="the-failed-goes-last"),
             pytest.param("abc", "bc", "", {}, None, id="two-of-three"),
             pytest.param("ab", "b", "", {}, None, id="one-of-two"),
             pytest.param("abcde", "de", "", {}, "d", id="two-of-five"),
@@ -269,7 +274,7 @@ class TestPruning:
             pytest.param("abcde", "cde", "", {}, None, id="three-of-five"),
             pytest.param("abcde", "e", "d", {}, "d", id="failed-and-unknown"),
             pytest.param("abcde", "ce", "d", {}, None, id="failed-and-unknown-too-many"),
-            pytest.param("abc", "", "c", {}, "c", id="not-in-gossip"),
+            pytest.param("abcd", "", "c", {}, "c", id="not-in-gossip"),
             pytest.param("abc", "b", "", {"min_quorum": 3}, None, id="below-the-minimum"),
             pytest.param("abcd", "b", "", {"min_quorum": 3}, "b", id="not-below-the-minimum"),
             pytest.param("abc", "b", "", {"cleanup_dead_servers": False}, None, id="switched-off"),
@@ -316,14 +321,14 @@ class TestPruning:
         assert some.pool.forced == []
 
     async def test_a_failed_server_is_removed_through_gossip(self) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         some.member("b", FAILED)
         await some.autopilot.act()
         assert some.pool.forced == ["b"]
         assert some.changes == []
 
     async def test_a_server_unknown_to_gossip_is_removed_from_raft(self) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         del some.pool.by_name["c"]
         await some.autopilot.act()
         assert some.pool.forced == []
@@ -331,7 +336,7 @@ class TestPruning:
 
     async def test_a_server_with_a_new_id_replaces_its_old_entry_even_without_cleanup(self) -> None:
         """It came back at its address with a new id, so the old id can never return."""
-        some = cluster("abc")
+        some = cluster("abcd")
         some.settings = settings(cleanup_dead_servers=False)
         del some.pool.by_name["b"]
         await some.autopilot.act()
@@ -339,14 +344,14 @@ class TestPruning:
         address = some.configuration.servers[2].address
         some.pool.put(server_member("c", id=server_id("new"), address=address.split(":")[0]))
         await some.autopilot.act()
-        assert some.changes == []  # two of three are dead
+        assert some.changes == []  # two of four are dead
         some.member("b", ALIVE)
         await some.autopilot.act()
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
     async def test_a_server_may_start_a_minute_later_than_its_cluster(self) -> None:
         """After a stop of all servers the member list starts empty. One server may start late."""
-        some = cluster("abc")
+        some = cluster("abcd")
         del some.pool.by_name["c"]
         some.autopilot.report()  # the first check by the leader
         await some.spend(autopilot.UNSEEN_MAX_S - 2)
@@ -356,17 +361,17 @@ class TestPruning:
         await some.autopilot.act()
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
-    async def test_a_server_that_lost_its_disk_is_replaced_at_once(self) -> None:
+    async def test_without_a_minimum_a_lost_disk_is_removed_at_once(self) -> None:
         some = cluster("abc", "x")
+        some.settings = settings(min_quorum=NO_MIN_QUORUM)
         del some.pool.by_name["c"]
         some.pool.put(server_member("x", address="c"))  # at c's address
         some.autopilot.report()
         await some.autopilot.act()
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
 
-    async def test_with_min_quorum_a_lost_disk_is_removed_after_the_promotion(self) -> None:
+    async def test_a_lost_disk_is_removed_after_the_promotion(self) -> None:
         some = cluster("abc", "x")
-        some.settings = settings(min_quorum=3)
         del some.pool.by_name["c"]
         some.pool.put(server_member("x", address="c"))
         await some.spend(12)
@@ -374,7 +379,7 @@ class TestPruning:
         assert [type(each) for each in some.changes] == [Promote, Remove]
 
     async def test_a_peer_that_left_gossip_is_removed(self) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         some.member("c", LEFT)
         await some.autopilot.act()
         assert some.changes == [Remove(id=server_id("c"), based_on=5)]
@@ -392,10 +397,73 @@ class TestPruning:
         assert next_removal(some.autopilot.outlook()) is None
 
     def test_a_server_that_came_back_with_another_name_is_kept(self) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         some.member("b", FAILED)
         some.pool.put(server_member("b2", id=server_id("b")))
         assert next_removal(some.autopilot.outlook()) is None
+
+
+class TestExpectedServers:
+    @pytest.mark.parametrize(
+        ("voters", "expect", "expected"),
+        [
+            pytest.param("a", 0, 0, id="one"),
+            pytest.param("abc", 3, 3, id="three"),
+            pytest.param("abcd", 4, 4, id="four"),
+            pytest.param("abcde", 5, 5, id="five"),
+            pytest.param("abcde", 3, 3, id="grown"),
+            pytest.param("abc", 0, 3, id="grown-from-one"),
+            pytest.param("ab", 3, 3, id="one-has-left"),
+            pytest.param("abc", 5, 3, id="shrunk"),
+            pytest.param("abcd", 5, 3, id="shrunk-with-a-replacement"),
+        ],
+    )
+    def test_the_default_of_min_quorum(self, voters: str, expect: int, expected: int) -> None:
+        some = cluster(voters)
+        some.member(voters[-1], ALIVE, expect=str(expect))  # the leader has come without the flag
+        some.member("stranger", ALIVE, expect="9")
+        assert min_quorum(0, some.configuration, some.autopilot.outlook().members) == expected
+
+    @pytest.mark.parametrize("voters", ["abc", "abcde"])
+    async def test_an_absent_server_keeps_its_vote_and_is_reported(self, voters: str) -> None:
+        some = cluster(voters)
+        some.member("b", FAILED, expect=str(len(voters)))
+        await some.spend(300)
+        await some.autopilot.act()
+        assert (some.changes, some.pool.forced) == ([], [])
+        assert not some.autopilot.report().healthy
+
+    @pytest.mark.parametrize(
+        ("voters", "expect", "chosen", "healthy"),
+        [
+            pytest.param("ab", 3, 0, False, id="one-of-three-has-left"),
+            pytest.param("abcd", 5, 0, False, id="one-of-five-has-left"),
+            pytest.param("abc", 5, 0, True, id="shrunk-to-three"),
+            pytest.param("ab", 3, 2, True, id="shrunk-to-two"),
+            pytest.param("ab", 2, 0, True, id="always-two"),
+        ],
+    )
+    async def test_a_missing_voter_is_unhealthy_and_replaced_without_a_wait(
+        self, voters: str, expect: int, chosen: int, healthy: bool
+    ) -> None:
+        some = cluster(voters, "x")
+        some.settings = settings(min_quorum=chosen)
+        some.member("a", ALIVE, expect=str(expect))
+        assert some.autopilot.report().healthy is healthy
+        await some.autopilot.act()
+        assert some.changes == ([] if healthy else [Promote(id=server_id("x"), based_on=5)])
+        assert some.autopilot.report().healthy
+
+    async def test_a_server_has_just_returned_for_the_stabilization_time(self) -> None:
+        some = cluster("abc")
+        some.member("b", FAILED)
+        await some.spend(2)
+        some.member("b", ALIVE)
+        await some.spend(8)
+        assert some.autopilot.has_just_returned(server_id("b"))
+        assert not some.autopilot.has_just_returned(server_id("c"))
+        await some.spend(2)
+        assert not some.autopilot.has_just_returned(server_id("b"))
 
 
 class TestRunning:
@@ -406,7 +474,7 @@ class TestRunning:
             running.cancel()
 
     async def test_it_acts_when_a_server_has_joined(self) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         some.member("b", FAILED)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(some.autopilot.run())
@@ -418,7 +486,7 @@ class TestRunning:
 
     async def test_it_acts_at_regular_intervals(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(autopilot, "HEALTH_INTERVAL_S", 0.001)
-        some = cluster("abc")
+        some = cluster("abcd")
         del some.pool.by_name["c"]
         async with asyncio.TaskGroup() as group:
             running = group.create_task(some.autopilot.run())
@@ -446,7 +514,7 @@ class TestRunning:
     async def test_a_failed_step_is_tried_again_at_the_next_call(
         self, caplog: pytest.LogCaptureFixture
     ) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         del some.pool.by_name["c"]
         some.error = Unavailable("another membership change is not committed yet; retry")
         await some.autopilot.act()
@@ -456,7 +524,7 @@ class TestRunning:
         assert len(some.changes) == 1
 
     async def test_a_deposed_leader_stops(self) -> None:
-        some = cluster("abc")
+        some = cluster("abcd")
         del some.pool.by_name["c"]
         some.error = NotLeader(None)
         with pytest.raises(NotLeader):

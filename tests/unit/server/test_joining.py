@@ -345,8 +345,21 @@ async def test_a_dead_leader_is_replaced_and_removed(cluster: Cluster) -> None:
     await cluster.kill(dead.name)
     cluster.pool.tell(msgspec.structs.replace(dead.member, status=MemberStatus.FAILED))
     leader = await cluster.leader()
+    new = cluster.start("new")
+    cluster.pool.tell(new.member)
     await until(lambda: dead.id not in leader.roles())
+    assert list(leader.roles().values()) == [VotingRole.VOTER] * 3
     await leader.server.write(KvSet(key=b"k", value=b"v"))
+
+
+async def test_a_dead_voter_that_gossip_has_forgotten_blocks_no_command(cluster: Cluster) -> None:
+    leader = await cluster.leader()
+    await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
+    dead = next(each for each in cluster.machines.values() if each is not leader)
+    await cluster.kill(dead.name)
+    del cluster.pool.by_name[dead.name]  # as after a restart of the others
+    cluster.pool.tell(leader.member)
+    assert await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL)) is True
 
 
 async def test_servers_with_expect_0_wait() -> None:

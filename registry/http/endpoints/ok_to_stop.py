@@ -1,0 +1,74 @@
+"""`/v1/operator/ok-to-stop`: whether the cluster can do without an agent now."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from registry.errors import Unavailable
+from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
+from registry.http.operations import Answer, Parameter, Refusal
+from registry.http.params import DATACENTER
+from registry.http.targets import validate_datacenter
+from registry.server.autopilot import AutopilotReport
+from registry.server.readiness import Verdict, judge
+from registry.server.rpc.calls import AutopilotCall
+from registry.values.members import Member
+
+routes = Routes()
+
+_NODE = Parameter(
+    "node",
+    "The name or the id of the agent.",
+    missing=Refusal(400, "Bad request: Must specify ?node with the name of an agent"),
+)
+_UNKNOWN = Refusal(404, 'Unknown node "…": `registry members` lists the agents')
+_UNKNOWN_THERE = Refusal(404, 'No server is named "…": for a client agent, ask in its datacenter')
+
+
+class VerdictObject(TypedDict):
+    OK: bool
+    Reasons: list[str]
+    Warnings: list[str]
+
+
+@routes.get(
+    "/v1/operator/ok-to-stop",
+    DATACENTER,
+    _NODE,
+    _UNKNOWN,
+    _UNKNOWN_THERE,
+    Answer(VerdictObject, "The agent can be stopped"),
+    Answer(VerdictObject, "The agent must not be stopped now", 409),
+)
+async def ok_to_stop(request: ApiRequest) -> ApiResponse:
+    """Tell whether the cluster keeps accepting writes if an agent stops now, and why."""
+    agent, node = request.agent, _NODE.of(request)
+    validate_datacenter(request)
+    is_local = agent.datacenter == agent.config.datacenter
+    members = agent.membership.members() if is_local else []
+    try:
+        report = await agent.backend.ask(AutopilotCall(with_readiness=True))
+    except Unavailable as error:
+        verdict = Verdict(False, (f"The cluster accepts no writes now: {error}",))
+    else:
+        if (found := _verdict(report, members, node)) is None:
+            raise (_UNKNOWN if is_local else _UNKNOWN_THERE).error(node)
+        verdict = found
+    body = {"OK": verdict.ok, "Reasons": verdict.reasons, "Warnings": verdict.warnings}
+    return json_response(body, status=200 if verdict.ok else 409)
+
+
+def _verdict(report: AutopilotReport, members: list[Member], node: str) -> Verdict | None:
+    """Returns None for an unknown node."""
+    member = next((each for each in members if _is_named(each, node)), None)
+    node_id = member.tags.get("id") if member else node.lower()
+    for server in report.servers:
+        if server.id == node_id or (server.name and server.name.lower() == node.lower()):
+            return judge(report, server)
+    if member is None:
+        return None
+    return Verdict(True, (f"{member.name} has no vote, so writes do not depend on it.",))
+
+
+def _is_named(member: Member, node: str) -> bool:
+    return node.lower() in (member.name.lower(), member.tags.get("id"))

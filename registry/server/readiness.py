@@ -1,0 +1,129 @@
+"""Whether a server can stop without stopping the writes: `registry operator ok-to-stop`.
+
+Autopilot's health may be half a second old, and is only the leader's view. So the leader asks each
+voter now (`ask_voters`), and each voter tries to reach the others (`own_readiness`): after a stop
+of the leader they need each other. `judge` makes the answer from the leader's report.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from registry.errors import NotFound, NotLeader, RegistryError
+from registry.raft.membership import voter_ids
+from registry.raft.quorum import majority
+from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
+from registry.server.rpc.calls import PeersCall, ReadinessCall
+from registry.state.base import ReadOptions
+
+if TYPE_CHECKING:
+    from registry.server.server import Server
+
+#: Time limits of a voter's question to another one, and of the leader's question that includes it.
+REACH_S, ANSWER_S = 1.5, 3.0
+
+#: How long a voter may take to store an entry that a majority already has.
+STORE_S = 0.5
+
+
+class Verdict(msgspec.Struct, frozen=True):
+    """Whether an agent can stop. `warnings` do not change the answer."""
+
+    ok: bool
+    reasons: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+
+
+async def ask_voters(server: Server) -> dict[str, Readiness]:
+    """Return the readiness of each voter by id. Raises `NotLeader`, `NoLeader`."""
+    driver = server.driver
+    await server.reads.admit(ReadOptions(mode="consistent"))
+    voters, index = voter_ids(driver.configuration), driver.commit_index
+    found = await asyncio.gather(*(_ask(server, ReadinessCall(each, index)) for each in voters))
+    if not driver.is_leader:
+        raise NotLeader(driver.leader_id)
+    return dict(zip(voters, found, strict=True))
+
+
+async def _ask(server: Server, call: ReadinessCall) -> Readiness:
+    if call.server_id == server.driver.server_id:
+        return await own_readiness(server, call)
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            found = await server.ask_at(server.address_of(call.server_id), call)
+    except NotFound:
+        found = Readiness()  # an earlier version, but it has answered
+    except (RegistryError, TimeoutError):
+        return Readiness("does not answer")
+    if not found.problem and server.duties.autopilot.has_just_returned(call.server_id):
+        return Readiness("has just returned, and is not stable yet")
+    return found
+
+
+async def own_readiness(server: Server, call: ReadinessCall) -> Readiness:
+    driver = server.driver
+    if call.server_id != driver.server_id:
+        return Readiness("was replaced by another server at its address")
+    others = [each for each in voter_ids(driver.configuration) if each != driver.server_id]
+    reached = await asyncio.gather(*(_reaches(server, each) for each in others))
+    if driver.durable_position.index < call.index:
+        await asyncio.sleep(STORE_S)
+    if not server.log_status().available:
+        return Readiness("cannot use the log engine")
+    if driver.is_silent or driver.durable_position.index < call.index:
+        return Readiness("has not caught up with the log")
+    return Readiness(
+        unreached=tuple(each for each, ok in zip(others, reached, strict=True) if not ok)
+    )
+
+
+async def _reaches(server: Server, server_id: str) -> bool:
+    address = server.address_of(server_id)
+    server.network.pool.revive(address)  # an earlier failure says nothing about the present
+    try:
+        async with asyncio.timeout(REACH_S):
+            return (await server.ask_at(address, PeersCall())).server_id == server_id
+    except (RegistryError, TimeoutError):
+        return False
+
+
+def judge(report: AutopilotReport, stopping: ServerHealth) -> Verdict:
+    """Return whether enough voters could go on without this server."""
+    name = _name(stopping)
+    if not stopping.voter:
+        return Verdict(True, (f"{name} has no vote, so writes do not depend on it.",))
+    voters = [each for each in report.servers if each.voter]
+    others = [each for each in voters if each is not stopping]
+    if not others:
+        return Verdict(False, (f"{name} is the only voter, so writes stop until it is back.",))
+    ready = [each for each in others if not _problem(report, each)]
+    problems = [f"{_name(each)} {_problem(report, each)}." for each in others if each not in ready]
+    left = 0  # the most votes that one of them can get
+    for server in ready:
+        unreached = report.readiness.get(server.id, Readiness()).unreached
+        missed = [each for each in ready if each.id in unreached]
+        problems += [f"{_name(server)} cannot reach {_name(each)}." for each in missed]
+        left = max(left, len(ready) - len(missed))
+    needed = 1 if report.log.is_on_engine else majority(len(voters))
+    count = f"Without {name}, {left} of {len(voters)} voters can work; writes need {needed}."
+    if left < needed:
+        return Verdict(False, (count, *problems))
+    if not report.readiness:
+        problems.append("The leader has an earlier version, and may have missed a recent failure.")
+    leads = [f"{name} is the leader. It hands over on SIGTERM."] if stopping.leader else []
+    return Verdict(True, (count, *leads), tuple(problems))
+
+
+def _name(server: ServerHealth) -> str:
+    return server.name or server.id
+
+
+def _problem(report: AutopilotReport, server: ServerHealth) -> str:
+    if server.serf_status != "alive":
+        return f"is not alive in gossip (status: {server.serf_status})"
+    if problem := report.readiness.get(server.id, Readiness()).problem:
+        return problem
+    return "" if server.healthy else "lags behind the leader"

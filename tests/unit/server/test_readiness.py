@@ -1,0 +1,101 @@
+"""The answer of `ok-to-stop`: its rules, and what the leader finds out from the voters."""
+
+from __future__ import annotations
+
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from registry.errors import EngineUnavailable, NotFound
+from registry.raft.shell.reports import LogStatus
+from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
+from registry.server.readiness import ask_voters, judge, own_readiness
+from registry.server.rpc.calls import ReadinessCall
+from support.servers import cluster_of
+
+DOWN = Readiness("does not answer")
+
+
+def report_of(
+    voters: str, *, engine: str = "raft", lagging: str = "", **readiness: Readiness
+) -> AutopilotReport:
+    """The leader is "a", and "x" has no vote."""
+    servers = tuple(
+        ServerHealth(
+            id=name,
+            name=name,
+            address="",
+            serf_status="alive",
+            version="",
+            leader=name == "a",
+            last_contact_ms=0,
+            last_term=1,
+            last_index=1,
+            healthy=name not in lagging,
+            voter=name != "x",
+            stable_since_ms=0,
+        )
+        for name in f"{voters}x"
+    )
+    found = dict.fromkeys(voters, Readiness()) | readiness
+    return AutopilotReport(True, 0, servers, log=LogStatus(engine), readiness=found)
+
+
+APART = {"b": Readiness(unreached=("c",)), "c": Readiness(unreached=("b",))}
+
+
+@pytest.mark.parametrize(
+    ("report", "node", "ok", "text"),
+    [
+        pytest.param(report_of("abc"), "b", True, "2 of 3 voters can work", id="follower"),
+        pytest.param(report_of("abc"), "a", True, "a is the leader", id="leader"),
+        pytest.param(report_of("a"), "a", False, "the only voter", id="alone"),
+        pytest.param(report_of("ab"), "b", False, "writes need 2", id="two"),
+        pytest.param(report_of("abc", c=DOWN), "b", False, "c does not answer", id="second"),
+        pytest.param(report_of("abc", c=DOWN), "c", True, "2 of 3", id="the-dead-one"),
+        pytest.param(report_of("abc", c=DOWN), "x", True, "x has no vote", id="non-voter"),
+        pytest.param(report_of("abc", lagging="c"), "b", False, "c lags behind", id="lagging"),
+        pytest.param(report_of("abcde", c=DOWN), "b", True, "c does not", id="second-of-five"),
+        pytest.param(report_of("abcde", c=DOWN, d=DOWN), "b", False, "2 of 5", id="third-of-five"),
+        pytest.param(report_of("abc", **APART), "a", False, "b cannot reach c", id="bridge"),
+        pytest.param(report_of("abc", **APART), "b", True, "2 of 3", id="end-of-a-bridge"),
+        pytest.param(report_of("abc", engine="etcd", c=DOWN), "a", True, "need 1", id="engine"),
+        pytest.param(report_of("ab", engine="etcd", b=DOWN), "a", False, "0 of 2", id="last"),
+    ],
+)
+def test_the_verdict(report: AutopilotReport, node: str, ok: bool, text: str) -> None:
+    verdict = judge(report, next(each for each in report.servers if each.id == node))
+    assert verdict.ok is ok
+    assert text in " ".join(verdict.reasons + verdict.warnings)
+
+
+@pytest.mark.parametrize("engine", ["", "one"])
+async def test_the_leader_finds_a_server_that_died_a_moment_ago(engine: str) -> None:
+    async with cluster_of(3, engine=engine) as cluster:
+        leader, dead = await cluster.leader(), await cluster.follower()
+        await cluster.kill(dead)
+        found = await ask_voters(leader.server)
+        assert found[dead.id] == DOWN
+        assert found[leader.id] == Readiness(unreached=(dead.id,))
+
+
+async def test_a_server_reports_why_it_is_not_ready() -> None:
+    async with cluster_of(1) as cluster:
+        only = await cluster.leader()
+
+        async def problem(server_id: str = only.id, index: int = 1) -> str:
+            return (await own_readiness(only.server, ReadinessCall(server_id, index))).problem
+
+        assert await problem() == ""
+        assert await problem(index=1000) == "has not caught up with the log"
+        assert "another server" in await problem("another-id")
+        only.driver.engine_health.failed(EngineUnavailable("etcd", "refused"))
+        assert await problem() == "cannot use the log engine"
+
+
+async def test_a_server_of_an_earlier_version_counts_if_it_answers() -> None:
+    async with cluster_of(3) as cluster:
+        leader, old = await cluster.leader(), await cluster.follower()
+        unknown = {ReadinessCall.method: AsyncMock(side_effect=NotFound("unknown RPC method"))}
+        with patch.dict(old.network.rpc.handlers, unknown):
+            assert (await ask_voters(leader.server))[old.id] == Readiness()
