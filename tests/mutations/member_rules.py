@@ -3,8 +3,9 @@
 from mutations.rule import Rule, Seed
 from registry.agent.gossip.joining import retry_pauses, stay_joined
 from registry.raft.membership import next_configuration
-from registry.server.autopilot import next_removal
+from registry.server.autopilot import min_quorum, next_removal
 from registry.server.members import validate_level
+from registry.server.readiness import judge
 from registry.server.reconcile import Reconciler
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.confirmation import Confirmation
@@ -66,8 +67,18 @@ MEMBER_RULES = {
     ),
     "min-quorum": Rule(
         "autopilot removes dead voters below min_quorum",
-        [(next_removal, "outlook.settings.min_quorum", "0")],
-        Seed(2, "--seconds 15 --servers 3 --faults wiped_disk"),
+        [(next_removal, "outlook.settings.min_quorum", "-1")],
+        Seed(0, "--seconds 15 --servers 3 --faults slow_restart"),
+    ),
+    "default-min-quorum": Rule(
+        "min_quorum is 0 unless an operator sets it",
+        [(min_quorum, "if chosen:", "if True:")],
+        Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer second_failure"),
+    ),
+    "ok-to-stop": Rule(
+        "ok-to-stop counts servers that are not ready",
+        [(judge, "if not _problem(report, each)", "")],
+        Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer slow_upgrade"),
     ),
     "feature-level": Rule(
         "the leader proposes commands that an older server does not know",

@@ -90,8 +90,6 @@ class Scenario:
         self._chance = chance = scheduler.chance("scenario")
         servers = options.servers or chance.choices((1, 2, 3, 5), (1, 1, 16, 2))[0]
         keys = _server_keys(chance, options)
-        if scheduler.chance("autopilot").random() < 0.3:
-            keys["autopilot"] = {"min_quorum": servers}
         self.cluster = cluster = Cluster(scheduler, servers, keys)
         if chance.random() < 0.85:
             for agent in cluster.agents:
@@ -110,6 +108,7 @@ class Scenario:
         cluster = self.cluster
         await self._choose_start()(cluster)
         await Recovery(cluster).verify()
+        watchers = [cluster.tester.spawn(check.watch()) for check in cluster.checks]
         async with asyncio.TaskGroup() as group:
             sources = [group.create_task(each(group)) for each in (self._load, self._break)]
             group.create_task(rolling_upgrade(cluster, self._options.seconds))
@@ -117,6 +116,8 @@ class Scenario:
             for source in sources:
                 source.cancel()
         cluster.note("healed")
+        for watcher in watchers:
+            watcher.cancel()
         for check in cluster.checks:
             await check.verify()
         for workload in self._workloads:

@@ -1,5 +1,6 @@
 """Rules that hold whatever the workload is. Each run has all of them."""
 
+from simulation.checks.availability import Availability
 from simulation.checks.base import Check
 from simulation.checks.entries import Entries
 from simulation.checks.leaders import Leaders
@@ -22,6 +23,7 @@ CHECKS: list[type[Check]] = [
     Replicas,
     Voters,
     Logs,
+    Availability,
     Recovery,
     Leftovers,
     Levels,

@@ -14,7 +14,7 @@ from simulation.cluster.consensus import CoreState
 
 
 class Check:
-    """Overrides the methods that it needs, and calls `cluster.fail`. It changes no agent."""
+    """Overrides the methods that it needs, and calls `cluster.fail`. It breaks nothing."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -45,6 +45,9 @@ class Check:
 
     def logged(self, host: str, record: logging.LogRecord) -> None:
         """An agent has logged a warning or an error."""
+
+    async def watch(self) -> None:
+        """Runs during the faults, and is cancelled after them."""
 
     async def verify(self) -> None:
         """All faults have ended."""

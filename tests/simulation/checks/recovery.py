@@ -13,7 +13,7 @@ _WRITE_S = 40
 
 #: Gossip takes a new address only once the old one is declared dead. If a partition has hidden the
 #: new address, that takes 24 probe intervals, which last 3 s in most runs.
-_MOVED_S = 72
+MOVED_S = 72
 
 #: Gossip retries a failed member at random every 30 s; autopilot then watches it for 10 s.
 _WHOLE_S = 180
@@ -22,7 +22,7 @@ _WHOLE_S = 180
 class Recovery(Check):
     async def verify(self) -> None:
         cluster = self.cluster
-        moved_s = _MOVED_S if cluster.scheduler.counts["address changed"] else 0
+        moved_s = MOVED_S if cluster.scheduler.counts["address changed"] else 0
         await cluster.within(_WRITE_S + moved_s, "recovery", self._leader_error)
         await cluster.within(_WHOLE_S, "recovery", self._members_error)
 

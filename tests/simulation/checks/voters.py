@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from registry.raft.membership import ConfigChange, Remove, Seal, decode_configuration, voter_ids
 from registry.raft.messages import Entry, EntryKind
+from registry.server.autopilot import min_quorum
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
@@ -39,8 +40,11 @@ class Voters(Check):
         if server_id in (voters := voter_ids(leader.driver.configuration)):
             self.cluster.note("voter pruned", server_id)
             # One of two voters is no minority.
-            if len(voters) <= max(2, leader.node.config.autopilot.min_quorum):
+            if len(voters) <= max(2, self._min_quorum(leader)):
                 self.cluster.fail("voters", f"autopilot removes one of only {len(voters)}")
+
+    def _min_quorum(self, leader: Agent) -> int:
+        return min_quorum(0, leader.driver.configuration, leader.server.server_members())
 
     def _validate_dead(self, leader: Agent, server_id: str) -> None:
         if server_id in voter_ids(leader.driver.configuration) and leader.sees_alive(server_id):

@@ -60,6 +60,9 @@ class Engines:
         finally:
             self._rules.remove(rule)
 
+    def is_disturbed(self, caller: Host) -> bool:
+        return any(caller in rule[0] for rule in self._rules)
+
     async def call(self, key: tuple[str, str], method: str, *arguments: Any) -> Any:
         """Runs in the caller's process. A request that was sent outlives its caller."""
         caller = current_process()

@@ -27,6 +27,7 @@ FAULTS: dict[Fault, int] = {
     processes.crash: 4,
     processes.crash_all: 1,
     processes.restart: 1,
+    processes.slow_restart: 1,
     processes.pause: 3,
     hosts.slow_disk: 2,
     hosts.hanging_disk: 2,

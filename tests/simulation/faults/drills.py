@@ -9,7 +9,7 @@ from simulation.checks.turns import TURN_ROWS_MAX, short_turns
 from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
-from simulation.faults import disks, forgeries, links, long_cuts, operators, processes
+from simulation.faults import disks, forgeries, links, long_cuts, operators, processes, upgrades
 
 
 async def missed_seal(cluster: Cluster) -> None:
@@ -27,8 +27,6 @@ async def missed_seal(cluster: Cluster) -> None:
             await asyncio.sleep(0.0001)
         late.crash(loses_power=True)
     await cluster.put("/v1/kv/drill")
-    if any(len(each.driver.configuration.servers) != 3 for each in others):
-        return  # autopilot has removed the late server, so it counts for no majority
     max(others, key=lambda each: each.driver.is_leader).crash(loses_power=True)
     if late.driver.configuration.segment.engine:
         cluster.note("seal missed", late.name)
@@ -90,4 +88,6 @@ DRILLS = (
     long_cuts.unseen_move,
     missed_seal,
     restore,
+    upgrades.second_failure,
+    upgrades.slow_upgrade,
 )

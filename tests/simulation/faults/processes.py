@@ -57,7 +57,14 @@ async def restart(cluster: Cluster) -> None:
     await stop_and_start(cluster, cluster.victim())
 
 
-async def stop_and_start(cluster: Cluster, agent: Agent, *, leave: bool = False) -> None:
+async def slow_restart(cluster: Cluster) -> None:
+    """A server is away for long enough that gossip and autopilot take it for dead."""
+    await stop_and_start(cluster, cluster.chance.choice(cluster.servers), away_s=45)
+
+
+async def stop_and_start(
+    cluster: Cluster, agent: Agent, *, leave: bool = False, away_s: float = 0
+) -> None:
     """Stop an agent as SIGTERM does."""
     process, task = agent.process, agent.task
     if not agent.is_running:
@@ -68,6 +75,8 @@ async def stop_and_start(cluster: Cluster, agent: Agent, *, leave: bool = False)
 
     process.call_soon(lambda: agent.node.stop("terminated", leave=leave))
     await cluster.within(90, "shutdown", error)
+    if away_s:
+        await asyncio.sleep(away_s)
     if task.done() and agent.process is process:  # otherwise another fault starts it
         cluster.note("left" if leave else "stopped", agent.name)
         agent.start()

@@ -7,6 +7,8 @@ from simulation.world.network import Network
 
 _FIRST_WALL_S = 1_800_000_000.0
 
+JOB_S_MAX = 0.002
+
 
 class Host:
     """Has an address, files and two clocks. Faults change its public attributes."""
@@ -19,7 +21,7 @@ class Host:
         #: Without power, the host does not even refuse connections.
         self.has_power = True
         #: The longest time of one job in a thread, such as a sync.
-        self.job_s_max = 0.002
+        self.job_s_max = JOB_S_MAX
         self.wall_offset_s = _FIRST_WALL_S
         self.clock_rate = clock_rate
         self.first_uptime_s = self.chance.uniform(10, 10_000)

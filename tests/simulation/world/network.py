@@ -48,6 +48,9 @@ class Network:
             for faults in lists:
                 faults.remove(fault)
 
+    def is_disturbed(self, sender: Host, receiver: Host) -> bool:
+        return bool(self._faults[sender.ip, receiver.ip])
+
     def arrivals(self, sender: str, receiver: str) -> list[float]:
         """The times at which a packet arrives that is sent now: none if it is lost."""
         random, counts = self._random, self.scheduler.counts
