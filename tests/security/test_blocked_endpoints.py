@@ -114,7 +114,7 @@ def test_the_audit_log_names_everything_that_a_request_reaches(tmp_path: Path) -
     audit = {
         "enabled": True,
         "sink": {"main": {"path": str(path)}},
-        "filter": {"quiet": {"endpoints": ["/v1/catalog/*"]}},
+        "filter": {"quiet": {"endpoints": ["/v1/catalog/*", "/v1/status/*"]}},
     }
     with agent_with(audit=audit) as client:
         is_blocked(client, "GET /v1/stream?topic=key:a&topic=prefix:b/")
