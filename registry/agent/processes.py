@@ -1,7 +1,6 @@
-"""Runs child processes for checks and watch handlers, each in its own process group.
+"""Runs programs for checks, watch handlers and remote execution (`registry.programs`).
 
-Killing the group also kills the children of a script. Standard output and standard error share one
-pipe, which the event loop reads.
+Standard output and standard error share one pipe, which the event loop reads.
 """
 
 from __future__ import annotations
@@ -9,10 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
+from registry.tasks import is_set_within
+
+#: The time that a cancelled handler has between SIGTERM and SIGKILL. The agent's exit waits for it.
+HANDLER_GRACE_SECONDS = 2.0
 #: The output is complete when the process ends, unless a child still holds the pipe open. This
 #: limits the wait for such a child.
 DRAIN_SECONDS = 0.25
@@ -37,69 +39,45 @@ async def run_process(
     *,
     stdin: bytes = b"",
     environment: Mapping[str, str] | None = None,
+    is_handler: bool = False,
 ) -> int:
     """Run a program and return its exit status; negative: the signal that ended it.
 
-    Cancelling this call kills the whole process group first. Raises `CannotStart`.
+    Cancelling this call ends the program and all its descendants first. The children of a check end
+    with it; a handler may start programs in the background. Raises `CannotStart`.
     """
-    with _pipe_into(output) as (write_fd, ended):
-        process = await _start(args, write_fd, bool(stdin), environment)
-        try:
-            if process.stdin is not None:
-                await _feed(process.stdin, stdin)
-            status = await process.wait()
-        except BaseException:
-            await _kill_group(process)
-            raise
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(DRAIN_SECONDS):
-                await ended.wait()
-        return status
+    from registry.programs.program import Program, start_error  # late: most agents run none
 
+    loop, exited = asyncio.get_running_loop(), asyncio.Event()
 
-async def _start(
-    args: Sequence[str], write_fd: int, feeds: bool, environment: Mapping[str, str] | None
-) -> asyncio.subprocess.Process:
+    def on_end() -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(exited.set)
+
     try:
-        return await asyncio.create_subprocess_exec(
-            *args,
-            stdin=asyncio.subprocess.PIPE if feeds else asyncio.subprocess.DEVNULL,
-            stdout=write_fd,
-            stderr=write_fd,
-            env=environment,
-            start_new_session=True,
-        )
-    except (OSError, ValueError) as problem:
-        raise CannotStart(_start_text(args[0], problem)) from problem
-    finally:
-        os.close(write_fd)  # the child has its own copy
-
-
-def _start_text(program: str, problem: Exception) -> str:
-    if isinstance(problem, FileNotFoundError) and "/" not in program:
-        return f'exec: "{program}": executable file not found in $PATH'
-    reason = problem.strerror if isinstance(problem, OSError) else str(problem)
-    return f"fork/exec {program}: {(reason or str(problem)).lower()}"
-
-
-async def _feed(stream: asyncio.StreamWriter, data: bytes) -> None:
-    """Write all data. A program that closes its input early is not an error."""
-    with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-        if not stream.is_closing():  # uvloop refuses to write after the program has ended
-            stream.write(data)
-            await stream.drain()
-    stream.close()
-
-
-async def _kill_group(process: asyncio.subprocess.Process) -> None:
-    if process.returncode is not None:
-        return
-    # The process leads its group and was not reaped yet, so no other process can have this id.
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(REAP_SECONDS):
-            await process.wait()
+        with _pipe_into(output) as (write_fd, drained):
+            try:
+                program = Program(
+                    args,
+                    environment=environment,
+                    stdin=stdin,
+                    output=write_fd,
+                    keeps_background=is_handler,
+                    grace_s=HANDLER_GRACE_SECONDS if is_handler else 0,
+                    on_end=on_end,
+                )
+            finally:
+                os.close(write_fd)  # the program has its own copy
+            try:
+                await exited.wait()
+            except BaseException:
+                program.stop()
+                await is_set_within(exited, REAP_SECONDS)
+                raise
+            await is_set_within(drained, DRAIN_SECONDS)
+            return program.wait()
+    except OSError as error:
+        raise CannotStart(start_error(args, error)) from error
 
 
 @contextlib.contextmanager

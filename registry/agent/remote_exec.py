@@ -3,8 +3,8 @@
 `registry exec` writes a job to PREFIX/SESSION/job in the KV store and fires the event `_rexec`.
 Every agent that matches the event's filters acknowledges the job, runs its command, and writes the
 output in pieces. All these keys are below PREFIX/SESSION/NODE/ and locked by the job's session;
-they are deleted when the session ends. Every client that can write there can run commands on this
-host, so this is off unless `disable_remote_exec` is false.
+they are deleted when the session ends, which also stops the command. Every client that can
+write there can run commands on this host, so this is off unless `disable_remote_exec` is false.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import msgspec
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import AgentEvent
 from registry.agent.processes import CannotStart, run_process
-from registry.errors import PermissionDenied
+from registry.errors import PermissionDenied, RegistryError
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, plain_value
 from registry.state.locks import KvLock
@@ -39,6 +39,8 @@ JOBS_MAX = 8
 CANNOT_START_STATUS = 127
 #: Longest wait for events before the list is read again.
 WAIT_SECONDS = 600.0
+#: Pause after a failed read of a running job.
+RETRY_SECONDS = 1.0
 
 
 class RemoteCommand(msgspec.Struct, frozen=True, rename="pascal"):
@@ -131,11 +133,34 @@ class RemoteExec:
         output = Output()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._publish(session, own, output, job.wait / 1e9 / 2))
+            running = group.create_task(_run(job, output))
+            watching = group.create_task(self._wait_for_removal(f"{base}/job"))
+            await asyncio.wait((running, watching), return_when=asyncio.FIRST_COMPLETED)
+            running.cancel()
+            watching.cancel()
+            output.close()
+        if running.cancelled():
+            logger.warning(
+                "remote exec: the job is over, its command is stopped: session=%s", session
+            )
+        else:
+            await self._write(session, f"{own}/exit", str(running.result()).encode())
+
+    async def _wait_for_removal(self, key: str) -> None:
+        """Return when the job is deleted: `registry exec` has ended, or its session has."""
+        index = 0
+        while True:
+            options = ReadOptions(
+                datacenter=self._agent.datacenter, min_index=index, wait_ms=int(WAIT_SECONDS * 1000)
+            )
             try:
-                status = await _run(job, output)
-            finally:
-                output.close()
-        await self._write(session, f"{own}/exit", str(status).encode())
+                result = await self._own().read(KvGet(key=key.encode()), options)
+            except RegistryError:
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
+            if result.value is None:
+                return
+            index = result.index
 
     def _own(self) -> AgentFacade:
         return self._agent.acting_as(self._agent.tokens.agent)
@@ -173,9 +198,9 @@ async def _run(job: RemoteCommand, output: Output) -> int:
     try:
         if job.script:
             with _script(b64decode(job.script)) as path:
-                return await run_process([path], output)
+                return await run_process([path], output, is_handler=True)
         shell = os.environ.get("SHELL") or "/bin/sh"
-        return await run_process(job.args or [shell, "-c", job.command], output)
+        return await run_process(job.args or [shell, "-c", job.command], output, is_handler=True)
     except CannotStart as problem:
         output.write(f"{problem}\n".encode())
         return CANNOT_START_STATUS

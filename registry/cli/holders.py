@@ -2,9 +2,9 @@
 
 A lock is one key, `PREFIX/.lock`, that is acquired with a session. A semaphore has the same key,
 containing a JSON list of holders that is changed by check-and-set. Each contender also has a key
-with its session. A holder whose key has lost its session counts as dead. The flags of the key
-distinguish locks and semaphores. Source: Consul's guides on leader election and semaphores; flags
-and names: compatibility.md, section 11.
+with its session. A holder whose key has lost its session counts as dead, and its place is free
+after the lock delay of that key. The flags of the key distinguish locks and semaphores. Source:
+Consul's guides on leader election and semaphores; flags and names: compatibility.md, section 11.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ import posixpath
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
 from registry.cli.command import fails_as
 from registry.client import ApiError, Client, Response, key_path
 from registry.errors import RegistryError, Rejected
+from registry.programs.guardian import now
 
 LOCK_FLAGS = 3304740253564472344
 SEMAPHORE_FLAGS = 16210313421097356768
@@ -34,31 +35,77 @@ DELAY_SECONDS = 1.0
 SLACK_SECONDS = 10.0
 
 SESSION_TTL_SECONDS = 15
+#: Time between renewals. A holder renews often, so that most of the TTL is left for an election.
+RENEW_SECONDS, RENEW_HELD_SECONDS = 5.0, 1.0
+
+
+class Lease:
+    """Renews a session, and knows by our own clock until when the session lasts at least.
+
+    The servers count the TTL from a moment after we have sent the request. So the session lasts for
+    one TTL from the sending of the last request that succeeded.
+    """
+
+    def __init__(self, client: Client, session_id: str, sent_at: float) -> None:
+        self.session_id = session_id
+        #: The earliest expiry, on the clock `guardian.now`.
+        self.valid_until = sent_at + SESSION_TTL_SECONDS
+        self._client = client
+        self._on_renewal: Callable[[float], None] | None = None
+        self._changed = threading.Condition()
+        self._is_over = False
+
+    def follow(self, on_renewal: Callable[[float], None]) -> None:
+        """Renew often from now on. Calls `on_renewal` with `valid_until`, and with each new one."""
+        with self._changed:
+            self._on_renewal = on_renewal
+            on_renewal(self.valid_until)
+            self._changed.notify()
+
+    def renew(self) -> None:
+        """Try once to renew the session."""
+        sent_at = now()
+        with suppress(RegistryError):
+            self._client.put(f"/v1/session/renew/{self.session_id}", timeout=SESSION_TTL_SECONDS)
+            with self._changed:
+                self.valid_until = max(self.valid_until, sent_at + SESSION_TTL_SECONDS)
+                if self._on_renewal:
+                    self._on_renewal(self.valid_until)
+
+    def keep_alive(self) -> None:
+        """Renew until `close`. A request that hangs at a lost leader does not delay the next."""
+        with self._changed:
+            while not self._is_over:
+                if not self._changed.wait(
+                    RENEW_HELD_SECONDS if self._on_renewal else RENEW_SECONDS
+                ):
+                    threading.Thread(target=self.renew, daemon=True).start()
+
+    def close(self) -> None:
+        """Stop renewing, and try to destroy the session."""
+        with self._changed:
+            self._is_over = True
+            self._changed.notify()
+        with suppress(RegistryError):
+            self._client.put(f"/v1/session/destroy/{self.session_id}", timeout=RENEW_SECONDS)
 
 
 @contextmanager
-def live_session(client: Client, fields: dict[str, Any], failure: str) -> Iterator[str]:
-    """Create a session, renew it during the block, then destroy it. Yields its id.
+def live_session(client: Client, fields: dict[str, Any], failure: str) -> Iterator[Lease]:
+    """Create a session, renew it during the block, then destroy it.
 
-    Raises `CommandError` that starts with `failure`. A lost session shows only at its keys.
+    Raises `CommandError` that starts with `failure`.
     """
-    body = {**fields, "TTL": f"{SESSION_TTL_SECONDS}s"}
+    body, sent_at = {**fields, "TTL": f"{SESSION_TTL_SECONDS}s"}, now()
     with fails_as(failure):
-        session_id = str(client.put("/v1/session/create", json_body=body).json()["ID"])
-    over = threading.Event()
-
-    def renew() -> None:
-        while not over.wait(SESSION_TTL_SECONDS / 3):
-            with suppress(RegistryError):
-                client.put(f"/v1/session/renew/{session_id}", timeout=SESSION_TTL_SECONDS / 3)
-
-    threading.Thread(target=renew, daemon=True).start()
+        lease = Lease(
+            client, client.put("/v1/session/create", json_body=body).json()["ID"], sent_at
+        )
     try:
-        yield session_id
+        threading.Thread(target=lease.keep_alive, daemon=True).start()
+        yield lease
     finally:
-        over.set()
-        with suppress(RegistryError):
-            client.put(f"/v1/session/destroy/{session_id}", timeout=SESSION_TTL_SECONDS)
+        lease.close()
 
 
 class Holder(ABC):
@@ -71,6 +118,13 @@ class Holder(ABC):
     @abstractmethod
     def acquire(self, timeout_s: float | None) -> bool:
         """Wait for the lock. Returns False after `timeout_s`. Raises `RegistryError`."""
+
+    @abstractmethod
+    def fencing_number(self) -> int:
+        """After `acquire`: a number greater than those of all earlier holders.
+
+        It is the index of a write to a key that the session holds. Raises `RegistryError`.
+        """
 
     @abstractmethod
     def still_held(self, index: int) -> tuple[bool, int]:
@@ -92,6 +146,12 @@ class Holder(ABC):
             accept=(200, 404),
             timeout=wait_s + wait_s / 16 + SLACK_SECONDS,
         )
+
+    def _index_of_held(self, key: str) -> int:
+        found = self._read(key, 0, WAIT_SECONDS)
+        if found.status != 200 or found.json()[0].get("Session") != self._session_id:
+            raise Rejected("the lock was lost at once")
+        return int(found.json()[0]["ModifyIndex"])
 
     def _delete(self, entry: dict[str, Any]) -> bool:
         path = key_path("/v1/kv", self.key)
@@ -147,6 +207,9 @@ class LockHolder(Holder):
         found = self._read(self.key, index, wait_s)
         return found.json()[0] if found.status == 200 else {}, found.index
 
+    def fencing_number(self) -> int:
+        return self._index_of_held(self.key)
+
     def still_held(self, index: int) -> tuple[bool, int]:
         entry, index = self._entry(index)
         return entry.get("Session") == self._session_id, index
@@ -171,39 +234,65 @@ class SemaphoreHolder(Holder):
     def __init__(self, client: Client, prefix: str, session_id: str, *, limit: int) -> None:
         super().__init__(client, prefix, session_id)
         self._limit = limit
+        self._prefix = prefix
         self._contender = _below(prefix, session_id)
 
     def acquire(self, timeout_s: float | None) -> bool:
-        parameters = {"acquire": self._session_id, "flags": SEMAPHORE_FLAGS}
-        if not self._write(self._contender, parameters):
+        if not self._take(self._contender):
             raise Rejected("failed to make contender entry")
         deadline, index = Deadline(timeout_s), 0
         while True:
-            entry, holders, index = self._state(index, deadline.left())
-            if self._session_id in holders:
+            entry, listed, alive, index = self._state(index, deadline.left())
+            if self._session_id not in alive:
+                raise Rejected("the session has ended")
+            if self._session_id in listed:
                 return True
+            holders = [each for each in listed if each in alive or self._may_still_run(each)]
             if len(holders) < self._limit:
                 if self._write_holders(entry, [*holders, self._session_id]):
                     return True
                 index = 0  # another client was faster: read again
+            elif not alive.issuperset(holders):  # the end of a lock delay wakes no read
+                time.sleep(min(DELAY_SECONDS, deadline.left()))
+                index = 0
             if not deadline.left():
                 return False
 
-    def _state(self, index: int = 0, wait_s: float = WAIT_SECONDS) -> tuple[Any, list[str], int]:
-        """Read the semaphore's entry (None if it is missing), its live holders and the index."""
+    def _take(self, key: str, body: bytes = b"") -> bool:
+        return self._write(key, {"acquire": self._session_id, "flags": SEMAPHORE_FLAGS}, body)
+
+    def _may_still_run(self, dead_holder: str) -> bool:
+        """Return whether a dead holder's key is in its lock delay. If not, delete the key."""
+        key = _below(self._prefix, dead_holder)
+        if posixpath.basename(key) != dead_holder or key == self.key:
+            return False  # no session has such an id
+        if not self._take(key):
+            return True
+        self._client.delete(key_path("/v1/kv", key))
+        return False
+
+    def fencing_number(self) -> int:
+        # Other holders also write the list, so only our own key has an index that is ours alone.
+        self._take(self._contender, b"held")
+        return self._index_of_held(self._contender)
+
+    def _state(
+        self, index: int = 0, wait_s: float = WAIT_SECONDS
+    ) -> tuple[Any, list[str], set[str], int]:
+        """Read the entry (None if missing), its holders, the live contenders and the index."""
         found = self._read(f"{posixpath.dirname(self.key)}/", index, wait_s, recurse=True)
         entries = found.json() or []
         by_key = {entry["Key"]: entry for entry in entries}
         entry = by_key.get(self.key)
+        alive = {each["Session"] for each in entries if each.get("Session")}
         if entry is None:
-            return None, [], found.index
+            return None, [], alive, found.index
         if entry["Flags"] != SEMAPHORE_FLAGS:
             raise Rejected("Existing key does not match semaphore use")
         limit, holders = _decode_holders(entry)
         if limit and limit != self._limit:
             raise Rejected(f"semaphore limit conflict (lock: {limit}, local: {self._limit})")
-        alive = {each["Session"] for each in entries if each.get("Session")}
-        return entry, [holder for holder in holders if holder in alive], found.index
+        return entry, holders, alive, found.index
 
     def _write_holders(self, entry: dict[str, Any] | None, holders: list[str]) -> bool:
         value = {"Limit": self._limit, "Holders": dict.fromkeys(sorted(holders), True)}
@@ -211,12 +300,12 @@ class SemaphoreHolder(Holder):
         return self._write(self.key, parameters, json.dumps(value).encode())
 
     def still_held(self, index: int) -> tuple[bool, int]:
-        _, holders, index = self._state(index)
-        return self._session_id in holders, index
+        _, holders, alive, index = self._state(index)
+        return self._session_id in holders and self._session_id in alive, index
 
     def release(self) -> None:
         while True:
-            entry, holders, _ = self._state()
+            entry, holders, _, _ = self._state()
             if self._session_id not in holders:
                 break
             holders.remove(self._session_id)
@@ -225,7 +314,7 @@ class SemaphoreHolder(Holder):
         self._client.delete(key_path("/v1/kv", self._contender))
 
     def clean_up(self) -> bool:
-        entry, holders, _ = self._state()
+        entry, holders, _, _ = self._state()
         if entry is None:
             return True
         return not holders and self._delete(entry)

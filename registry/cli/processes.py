@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
@@ -23,13 +23,20 @@ def handled_by(
             signal.signal(number, previous)
 
 
+def ending_signals() -> list[signal.Signals]:
+    """The signals that end a command. SIGHUP and SIGQUIT do not if ignored, as under `nohup`."""
+    optional = (signal.SIGHUP, signal.SIGQUIT)
+    heeded = [number for number in optional if signal.getsignal(number) is not signal.SIG_IGN]
+    return [signal.SIGTERM, *heeded]
+
+
 #: A dropped interrupt is raised again after this time.
 _AGAIN_S = 0.01
 
 
 @contextmanager
 def ended_by_signals() -> Iterator[None]:
-    """Treat SIGTERM like SIGINT, as a `KeyboardInterrupt`, and make sure that none is lost.
+    """Treat `ending_signals` like SIGINT, as a `KeyboardInterrupt`, and lose none of them.
 
     If a signal arrives while Python finalizes an object, Python drops the exception. The interrupt
     is then raised again a moment later.
@@ -43,20 +50,13 @@ def ended_by_signals() -> Iterator[None]:
 
     report, sys.unraisablehook = sys.unraisablehook, dropped
     try:
-        with handled_by(signal.default_int_handler, signal.SIGTERM, signal.SIGALRM):
+        with handled_by(signal.default_int_handler, *ending_signals(), signal.SIGALRM):
             try:
                 yield
             finally:
                 signal.setitimer(signal.ITIMER_REAL, 0)
     finally:
         sys.unraisablehook = report
-
-
-def start_error(words: Sequence[str], problem: OSError) -> str:
-    """Why a program cannot be started, in the wording that existing scripts expect."""
-    if "/" not in words[0] and isinstance(problem, FileNotFoundError):
-        return f'exec: "{words[0]}": executable file not found in $PATH'
-    return f"fork/exec {words[0]}: {(problem.strerror or str(problem)).lower()}"
 
 
 def exit_text(status: int) -> str:

@@ -5,22 +5,21 @@ All of them reach the main thread through one queue. It is a `SimpleQueue`, beca
 may add to it at any moment.
 
 The program gets its own session, unless standard input is a terminal. It could not read from the
-terminal in another session, and there it receives the signals of the keyboard directly.
+terminal in another session, and there it receives the signals of the keyboard directly. Its
+children end with it, and all of them end with this process (`registry.programs`).
 """
 
 from __future__ import annotations
 
-import os
 import signal
-import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from types import FrameType
+
+from registry.programs.program import Program
 
 #: Signals that are forwarded to the program.
 FORWARDED = (
@@ -42,7 +41,7 @@ NOT_FOUND, NOT_EXECUTABLE = 127, 126
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    process: subprocess.Popen[bytes]
+    """The program and its children have ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,23 +101,30 @@ class Supervisor:
         self._events.put(Signalled(number))
 
     def _supervise(self, variables: Mapping[str, str]) -> int:
-        process = self._start(variables)
+        program = self._start(variables)
         while True:
             event = self._next_event()
             if event is None:
                 self._say(f"the program did not end within {self._grace_s:g} s and is killed")
-                self._kill(process)
+                self._kill_at = time.monotonic() + self._grace_s  # and again if it still runs then
+                program.kill()
             elif isinstance(event, Signalled):
-                self._is_ending = self._is_ending or event.number in ENDING
-                if not (self._on_terminal and event.number in KEYBOARD):
-                    _send(process, event.number)
+                self._forward(event.number, program)
             elif isinstance(event, Changed):
-                self._restart_with(event.variables, process)
-            elif event.process is process:
+                self._restart_with(event.variables, program)
+            else:
+                status = _status(program.wait())
                 if self._kill_at is None or self._is_ending:
-                    return _status(process.returncode)
+                    return status
                 self._kill_at = None
-                process = self._start(self._variables)
+                program = self._start(self._variables)
+
+    def _forward(self, number: int, program: Program) -> None:
+        self._is_ending = self._is_ending or number in ENDING
+        if number == signal.SIGTERM and self._kill_at is None:
+            self._kill_at = time.monotonic() + self._grace_s
+        if not (self._on_terminal and number in KEYBOARD):
+            program.send_signal(number)
 
     def _next_event(self) -> Event | None:
         """Return the next event, or None if a program did not stop in time."""
@@ -129,42 +135,25 @@ class Supervisor:
         except Empty:
             return None
 
-    def _restart_with(self, variables: Mapping[str, str], process: subprocess.Popen[bytes]) -> None:
+    def _restart_with(self, variables: Mapping[str, str], program: Program) -> None:
         if self._is_ending or variables == self._variables:
             return
         self._variables = variables
         if self._kill_at is None:
             self._say("the configuration has changed, restarting the program")
             self._kill_at = time.monotonic() + self._grace_s
-            _send(process, self._stop_signal)
+            program.send_signal(self._stop_signal)
 
-    def _start(self, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    def _start(self, variables: Mapping[str, str]) -> Program:
         self._variables = variables
-        process = subprocess.Popen(
+        return Program(
             self._words,
-            env={**self._base, **variables},
-            start_new_session=not self._on_terminal,
+            environment={**self._base, **variables},
+            stdin=0,
+            shares_terminal=self._on_terminal,
+            grace_s=self._grace_s,
+            on_end=lambda: self._events.put(Ended()),
         )
-
-        def wait() -> None:
-            process.wait()
-            self._events.put(Ended(process))
-
-        threading.Thread(target=wait, name="wait", daemon=True).start()
-        return process
-
-    def _kill(self, process: subprocess.Popen[bytes]) -> None:
-        self._kill_at = time.monotonic() + self._grace_s  # and try again if it still runs then
-        if self._on_terminal:
-            _send(process, signal.SIGKILL)
-            return
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-
-
-def _send(process: subprocess.Popen[bytes], number: int) -> None:
-    with suppress(ProcessLookupError):
-        process.send_signal(number)
 
 
 def _status(returncode: int) -> int:

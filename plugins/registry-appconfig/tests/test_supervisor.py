@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shlex
 import signal
 import sys
 import threading
@@ -306,3 +307,16 @@ def test_render(server: Any, tmp_path: Path, capfdbinary: pytest.CaptureFixture[
 def test_variables_of_any_value() -> None:
     body = b"A='it'\"'\"'s\ntwo lines'\nB==\n"
     assert variables_of(Response(200, {}, body)) == {"A": "it's\ntwo lines", "B": "="}
+
+
+def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> None:
+    child = """trap '' TERM; echo "$NAME $$" >> "$LOG"; exec sleep 60"""
+    run = Run(tmp_path, f"sh -c {shlex.quote(child)} & wait", grace_s=0.2)
+    run.lines(1)
+    run.events.put(Changed({"NAME": "two"}))
+    run.lines(2)
+    run.events.put(Signalled(signal.SIGTERM))
+    run.end()
+    for pid in run.pids():
+        with pytest.raises(ProcessLookupError):
+            os.kill(pid, 0)

@@ -14,7 +14,7 @@ EXIT_STATUSES = {0: PASSING, 1: WARNING}
 
 
 class ScriptRunner:
-    """Runs the program without a shell, in its own process group."""
+    """Runs the program without a shell."""
 
     def __init__(self, definition: CheckDefinition) -> None:
         if not definition.args:
@@ -26,7 +26,7 @@ class ScriptRunner:
         self._output = OutputTail(context.output_bytes_max)
 
     async def run(self) -> CheckResult:
-        """Run the program. Cancelling this call kills the process group."""
+        """Run the program. Cancelling this call kills it and its descendants."""
         self._output = OutputTail(self._output.limit)
         try:
             status = await run_process(self._args, self._output)

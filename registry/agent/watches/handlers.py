@@ -37,7 +37,7 @@ class ExecHandler:
         environment = {**os.environ, "CONSUL_INDEX": number, "REGISTRY_INDEX": number}
         try:
             status = await run_process(
-                self._args, output, stdin=data + b"\n", environment=environment
+                self._args, output, stdin=data + b"\n", environment=environment, is_handler=True
             )
         except CannotStart as problem:
             logger.error("Failed to run watch handler: handler=%s error=%s", self._args, problem)

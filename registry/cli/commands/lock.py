@@ -1,9 +1,17 @@
 """`lock`: runs a program while holding a lock, or one of N places of a semaphore.
 
-Three events can end it: the program ends, the lock is lost, or a signal arrives. One thread waits
-for the program. Two more keep the session alive and watch the key. All events go into one queue,
-and the main thread handles the first one. The queue is a `SimpleQueue`, because a signal handler
-may use it at any moment.
+Three events can end it: the program ends, the lock is lost, or a signal arrives. Threads keep the
+session alive and watch the key. All events go into one queue, and the main thread handles the first
+one. The queue is a `SimpleQueue`, because a signal handler may use it at any moment.
+
+A holder that is cut off cannot learn that it has lost the lock. So its program has a deadline.
+Each renewal moves it, and it holds even while this process is paused (`registry.programs`):
+
+    last good renewal is sent      SIGTERM   SIGKILL   the session may expire
+    0 s                            11 s      14 s      15 s
+
+The session has no checks, so gossip cannot end it earlier. If an operator ends it, the lock delay
+of one TTL keeps the next holder waiting until that deadline has passed.
 """
 
 from __future__ import annotations
@@ -11,27 +19,37 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import subprocess
 import threading
 from queue import SimpleQueue
 
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
-from registry.cli.holders import Holder, LockHolder, SemaphoreHolder, live_session
+from registry.cli.holders import (
+    SESSION_TTL_SECONDS,
+    Holder,
+    Lease,
+    LockHolder,
+    SemaphoreHolder,
+    live_session,
+)
 from registry.cli.output import warn
-from registry.cli.processes import ended_by_signals, exit_text, handled_by, start_error
+from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
 from registry.client import ApiError
 from registry.errors import RegistryError, Unavailable
 from registry.goflags import Flag, integer, switch
+from registry.programs.program import Program, start_error
 
 #: Pause before the lock is checked again after an error.
 MONITOR_RETRY_SECONDS = 2.0
-#: Time that the program has between SIGTERM and SIGKILL.
-KILL_GRACE_SECONDS = 5.0
+#: How long before the session can expire the program gets SIGTERM, and SIGKILL.
+TERM_BEFORE_SECONDS, KILL_BEFORE_SECONDS = 4.0, 1.0
 
 NO_SESSION = "Lock acquisition failed: failed to create session"
 NOT_ACQUIRED = "Shutdown triggered or timeout during lock acquisition"
-
-SIGNALS = (signal.SIGINT, signal.SIGTERM)
+#: The messages for a lost lock, by the reason for which the program has ended.
+FAILURES = {
+    "lost": "Lock lost: the program was stopped",
+    "expired": "Lock lost: the program was stopped, because the session was not renewed in time",
+}
 
 
 @command(
@@ -51,8 +69,14 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 )
 def lock(call: Invocation) -> int:
     """Takes a lock, or with -n one of several places, runs a program and releases the
-    lock when it ends. If the lock is lost, the program gets SIGTERM, and SIGKILL after 5 s.
-    Its environment contains CONSUL_LOCK_HELD=true.
+    lock when it ends. If the lock is lost or a signal ends this command, the program and all
+    its children get SIGTERM, and SIGKILL after 5 s. If the session cannot be renewed, they get
+    SIGTERM after 11 s and SIGKILL after 14 s, before another holder can start. A lost lock
+    gives exit status 1.
+
+    The program's environment has CONSUL_LOCK_HELD=true, and in REGISTRY_LOCK_FENCE a fencing
+    number that is greater than that of every earlier holder. Send it with each write, so that
+    the receiver can reject the late writes of an earlier holder.
 
     $ registry lock jobs/cleanup ./cleanup.sh
     $ registry lock -n=3 jobs/import ./import.sh
@@ -72,107 +96,113 @@ def lock(call: Invocation) -> int:
         raise CommandError("Lock setup failed: missing prefix")
     call.agent_facts()
     name = call["name"] or f"Lock for '{' '.join(words)}' at '{given_prefix}'"
+    session: dict[str, object] = {
+        "Name": name,
+        "Checks": [],
+        "LockDelay": f"{SESSION_TTL_SECONDS}s",
+    }
     # These blocks start before the session exists, so that a signal cannot leave a session behind.
     # SIGINT is set explicitly, because shells make background programs ignore it.
     with (
         handled_by(signal.default_int_handler, signal.SIGINT),
         ended_by_signals(),
-        live_session(call.client, {"Name": name}, NO_SESSION) as session_id,
+        live_session(call.client, session, NO_SESSION) as lease,
     ):
         if call["n"] == 1:
-            holder: Holder = LockHolder(call.client, prefix, session_id)
+            holder: Holder = LockHolder(call.client, prefix, lease.session_id)
             what = f"lock at path: {holder.key}"
         else:
-            holder = SemaphoreHolder(call.client, prefix, session_id, limit=call["n"])
+            holder = SemaphoreHolder(call.client, prefix, lease.session_id, limit=call["n"])
             what = f"semaphore (limit {call['n']}) at prefix: {prefix}"
-        if not _acquire(call, holder, what, timeout_ns / 1e9 if timeout_ns else None):
+        fence = _acquire(call, holder, lease, what, timeout_ns / 1e9 if timeout_ns else None)
+        if fence is None:
             with contextlib.suppress(RegistryError):
                 holder.release()
             raise CommandError(NOT_ACQUIRED)
-        return _run_held(call, holder)
+        return _run_held(call, holder, lease, fence)
 
 
-def _acquire(call: Invocation, holder: Holder, what: str, timeout_s: float | None) -> bool:
-    """Wait for the lock. Returns False if the time is over or a signal arrived."""
+def _acquire(
+    call: Invocation, holder: Holder, lease: Lease, what: str, timeout_s: float | None
+) -> int | None:
+    """Wait for the lock. Returns the fencing number; None if the time is over or a signal came."""
     try:
         call.explain(f"Setting up {what}")
         call.explain("Attempting lock acquisition")
-        return holder.acquire(timeout_s)
+        if not holder.acquire(timeout_s):
+            return None
+        lease.renew()  # the program starts with a whole TTL
+        return holder.fencing_number()
     except KeyboardInterrupt:
-        return False
+        return None
     except RegistryError as problem:
         raise CommandError(f"Lock acquisition failed: {problem}") from problem
 
 
-def _run_held(call: Invocation, holder: Holder) -> int:
+def _run_held(call: Invocation, holder: Holder, lease: Lease, fence: int) -> int:
     ended: SimpleQueue[str] = SimpleQueue()
     over = threading.Event()
     monitoring = threading.Thread(target=_monitor, args=(call, holder, over, ended), daemon=True)
     monitoring.start()
+    reason = ""
     try:
-        with handled_by(lambda number, frame: ended.put("signal"), *SIGNALS):
-            status = _run_child(call, ended)
+        with handled_by(lambda *_: ended.put("signal"), signal.SIGINT, *ending_signals()):
+            reason, status = _run_child(call, lease, fence, ended)
     finally:
         over.set()
-        _release(call, holder)
-    return 2 if status and call["child-exit-code"] else 0
+        if reason == "lost":
+            with contextlib.suppress(CommandError):
+                _release(call, holder)
+        elif reason != "expired":  # then the servers do not answer
+            _release(call, holder)
+    if reason in FAILURES:
+        raise CommandError(FAILURES[reason])
+    # Existing scripts do not treat a program that a signal to this command stopped as a failure.
+    return 2 if reason == "child" and status and call["child-exit-code"] else 0
 
 
-def _run_child(call: Invocation, ended: SimpleQueue[str]) -> int:
-    """Run the program until it ends, a signal arrives or the lock is lost.
-
-    Returns its exit status. The status is 0 if the program was stopped, because existing scripts do
-    not treat that as a failure.
-    """
+def _run_child(
+    call: Invocation, lease: Lease, fence: int, ended: SimpleQueue[str]
+) -> tuple[str, int]:
+    """Run the program until it and its children have ended. Returns the reason and its status."""
     words = call.arguments[1:]
     if call["shell"]:
         words = [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(words)]
-    environment = {**os.environ, "CONSUL_LOCK_HELD": "true", "REGISTRY_LOCK_HELD": "true"}
+    held = {"CONSUL_LOCK_HELD": "true", "REGISTRY_LOCK_HELD": "true"}
     passes = call["pass-stdin"]
     call.explain("Starting handler")
     if passes:
         call.explain("Stdin passed to handler process")
     try:
-        child = subprocess.Popen(
+        program = Program(
             words,
-            stdin=None if passes else subprocess.DEVNULL,
-            env=environment,
-            # A program that reads from a terminal must stay in the foreground process group.
-            start_new_session=not passes,
+            environment={**os.environ, **held, "REGISTRY_LOCK_FENCE": str(fence)},
+            stdin=0 if passes else b"",
+            shares_terminal=passes,
+            deadline=_deadline(lease.valid_until),
+            on_end=lambda: ended.put("child"),
         )
-    except OSError as problem:
-        warn(f"Error starting handler: {start_error(words, problem)}")
-        return 1
-
-    def wait() -> None:
-        child.wait()
-        ended.put("child")
-
-    waiting = threading.Thread(target=wait, daemon=True)
-    waiting.start()
-    reason = ended.get()
+        with program:
+            lease.follow(lambda valid_until: program.set_deadline(*_deadline(valid_until)))
+            reason = ended.get()
+        status = program.wait()
+    except OSError as error:
+        warn(f"Error starting handler: {start_error(words, error)}")
+        return "child", 1
+    reason = "expired" if program.has_expired else reason
     if reason != "child":
-        cause = "Lock lost" if reason == "lost" else "Shutdown triggered"
-        call.explain(f"{cause}, killing child")
-        _stop(child, waiting, group=not passes)
-    if child.returncode:
-        warn(f"Error running handler: {exit_text(child.returncode)}")
-    if reason != "child":
-        return 0
-    call.explain("Child terminated, releasing lock")
-    return child.returncode
+        call.explain(
+            f"{'Shutdown triggered' if reason == 'signal' else 'Lock lost'}, killing child"
+        )
+    if status:
+        warn(f"Error running handler: {exit_text(status)}")
+    if reason == "child":
+        call.explain("Child terminated, releasing lock")
+    return reason, status
 
 
-def _stop(child: subprocess.Popen[bytes], waiting: threading.Thread, *, group: bool) -> None:
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        with contextlib.suppress(ProcessLookupError):
-            if group:
-                os.killpg(child.pid, number)
-            else:
-                child.send_signal(number)
-        waiting.join(KILL_GRACE_SECONDS)
-        if not waiting.is_alive():
-            return
+def _deadline(valid_until: float) -> tuple[float, float]:
+    return valid_until - TERM_BEFORE_SECONDS, valid_until - KILL_BEFORE_SECONDS
 
 
 def _monitor(
@@ -190,6 +220,8 @@ def _monitor(
                 break
             over.wait(MONITOR_RETRY_SECONDS)
             continue
+        except RegistryError:
+            break  # the key is no longer our kind of lock
         failures = 0
         if not held:
             break

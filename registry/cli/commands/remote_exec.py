@@ -25,7 +25,7 @@ from registry.cli.command import (
     fails_as,
 )
 from registry.cli.commands.event import FILTER_FLAGS, fire, validated_filters
-from registry.cli.holders import SLACK_SECONDS, live_session
+from registry.cli.holders import SLACK_SECONDS, Lease, live_session
 from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path
@@ -51,7 +51,7 @@ NO_SESSION = "Failed to create session"
 def exec_(call: Invocation) -> int:
     """Runs a command on all nodes, or on those that match, and prints their output. With - the
     command is a script on standard input. Agents take part only if they are configured
-    with "disable_remote_exec": false.
+    with "disable_remote_exec": false. When exec ends, the nodes stop the command.
 
     $ registry exec -service=web uptime
     """
@@ -59,7 +59,8 @@ def exec_(call: Invocation) -> int:
     filters = validated_filters(call)
     started = time.monotonic()
     try:
-        with ended_by_signals(), _session(call) as session_id:
+        with ended_by_signals(), _session(call) as lease:
+            session_id = lease.session_id
             prefix = f"{call['prefix']}/{session_id}"
             call.explain(f"Created remote execution session: {session_id}")
             path = key_path("/v1/kv", f"{prefix}/job")
@@ -80,7 +81,7 @@ def exec_(call: Invocation) -> int:
     except RegistryError as problem:
         raise CommandError(f"Failed to run the command: {problem}") from problem
     except KeyboardInterrupt:
-        return 1  # the nodes finish the commands that they have started
+        return 1  # the job is deleted, so the nodes stop its command
     print(f"{results.exited} / {results.acked} node(s) completed / acknowledged")
     call.explain(f"Completed in {time.monotonic() - started:.2f} seconds")
     if not results.acked:
@@ -107,7 +108,7 @@ def _job(call: Invocation) -> dict[str, Any]:
     return job
 
 
-def _session(call: Invocation) -> contextlib.AbstractContextManager[str]:
+def _session(call: Invocation) -> contextlib.AbstractContextManager[Lease]:
     """The session of the job; for another datacenter, on the node of a server there."""
     facts = call.agent_facts()["Config"]
     name = f"Remote Exec via {facts['NodeName']}@{facts['Datacenter']}"

@@ -6,7 +6,6 @@ If the program fails, the command ends. With `-stream`, it follows `/v1/stream` 
 from __future__ import annotations
 
 import os
-import subprocess
 import time
 from contextlib import suppress
 from typing import Any
@@ -20,10 +19,11 @@ from registry.cli.command import (
     fails_as,
 )
 from registry.cli.output import say_now, warn
-from registry.cli.processes import ended_by_signals, exit_text, start_error
+from registry.cli.processes import ended_by_signals, exit_text
 from registry.client import AgentUnreachable, ApiError, Response
 from registry.errors import RegistryError
 from registry.goflags import BOOLEANS, Flag, switch
+from registry.programs.program import Program, start_error
 from registry.values.retries import retry_pause_s
 from registry.watch_views import WATCH_TYPES, SeenEvents, encode, endpoint, view, watch_error
 
@@ -184,8 +184,15 @@ def _run_child(call: Invocation, text: str, index: int) -> None:
         words = [os.environ.get("SHELL", "/bin/sh"), "-c", " ".join(words)]
     environment = {**os.environ, "CONSUL_INDEX": str(index), "REGISTRY_INDEX": str(index)}
     try:
-        done = subprocess.run(words, input=f"{text}\n".encode(), env=environment, check=False)
-    except OSError as problem:
-        raise CommandError(f"Error starting handler: {start_error(words, problem)}") from problem
-    if done.returncode:
-        raise CommandError(f"Error executing handler: {exit_text(done.returncode)}")
+        with Program(
+            words,
+            environment=environment,
+            stdin=f"{text}\n".encode(),
+            shares_terminal=True,
+            keeps_background=True,
+        ) as program:
+            status = program.wait()
+    except OSError as error:
+        raise CommandError(f"Error starting handler: {start_error(words, error)}") from error
+    if status:
+        raise CommandError(f"Error executing handler: {exit_text(status)}")

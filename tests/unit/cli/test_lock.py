@@ -30,6 +30,7 @@ UNTIL_TERMINATED = [
 ]
 
 STOPPED = "Error running handler: exit status 9\n"
+LOST = "Lock lost: the program was stopped\n"
 
 
 def keys(client: Client, prefix: str) -> list[dict[str, Any]]:
@@ -196,10 +197,10 @@ def test_a_lost_lock_stops_the_program(agent: AgentProcess, limit: int) -> None:
         [mine] = [each["ID"] for each in sessions(agent.client) if each["Name"] == name]
         agent.client.put(f"/v1/session/destroy/{mine}")
         out, err = process.communicate(timeout=30)
-    assert (process.returncode, out, err) == (0, "stopped\n", STOPPED)
+    assert (process.returncode, out, err) == (1, "stopped\n", STOPPED + LOST)
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_stops_the_program(agent: AgentProcess, number: signal.Signals) -> None:
     name = f"signal-{number.name}"
     words = ["-shell=false", "-child-exit-code", name, *UNTIL_TERMINATED]
@@ -278,6 +279,28 @@ def test_the_place_of_a_dead_holder_can_be_taken(agent: AgentProcess) -> None:
     assert list(json.loads(client.kv_get("dead/.lock") or b"")["Holders"]) == [alive]
     holder.release()
     assert holder.clean_up()
+
+
+def test_the_place_of_a_dead_holder_stays_taken_during_its_lock_delay(agent: AgentProcess) -> None:
+    client = agent.client
+    ids = [session(client, LockDelay="60s") for _ in range(4)]
+    dead, leaving, third, fourth = (SemaphoreHolder(client, "delay", id_, limit=2) for id_ in ids)
+    assert dead.acquire(1)
+    assert leaving.acquire(1)
+    client.put(f"/v1/session/destroy/{ids[0]}")
+    assert not third.acquire(0.05)
+    leaving.release()
+    assert third.acquire(1)
+    assert not fourth.acquire(0.05)
+    dead.release()  # its program has ended
+    assert fourth.acquire(1)
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+def test_each_holder_gets_a_greater_fencing_number(registry: RunCommand, limit: int) -> None:
+    words = ("lock", f"-n={limit}", "fence", "echo $REGISTRY_LOCK_FENCE")
+    first, second, third = (int(registry(*words).out) for _ in range(3))
+    assert first < second < third
 
 
 def test_a_corrupt_semaphore_is_refused(agent: AgentProcess) -> None:

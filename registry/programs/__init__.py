@@ -1,0 +1,11 @@
+"""Runs other programs so that none of their processes outlives the command that started them.
+
+A command cannot clean up after SIGKILL, or while it is paused. So a small process of its own, the
+*guardian*, is the parent of each program, and ends the program when its socket to the command
+closes or a deadline passes.
+
+    command ── spawner ── guardian ── program ── its children
+       └──────socket────────┘
+
+Start with `program.Program`, the command's side. `guardian.py` has the spawner and the guardian.
+"""

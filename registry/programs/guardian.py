@@ -1,0 +1,267 @@
+"""The processes between a command and its programs. This file runs as a script, without packages.
+
+The spawner forks one guardian for each program, which is ten times cheaper than a new interpreter.
+On Linux the guardian adopts orphans (`PR_SET_CHILD_SUBREAPER`), so it finds every process that the
+program has started, also in other sessions. Elsewhere it reaches the program's process group.
+
+Command and guardian exchange lines of JSON:
+
+    to the guardian     the job, then ["signal", number], ["deadline", term_at, kill_at], ["stop"]
+    to the command      ["failed", errno], or ["started", pid] and then ["ended", status, expired]
+
+A closed socket means "stop".
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import json
+import os
+import select
+import signal
+import socket
+import time
+from contextlib import suppress
+from math import inf
+from typing import Any, NoReturn
+
+#: SIGKILL is repeated at this interval, because a process may fork just before it is killed.
+KILL_AGAIN_S = 0.05
+#: Children that survive SIGKILL for this long belong to another user or hang in the kernel.
+GIVE_UP_S = 5.0
+
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_prctl: Any = getattr(ctypes.CDLL(None), "prctl", None)  # only on Linux
+
+
+def now() -> float:
+    """The clock of deadlines: equal in all processes, and running while the machine sleeps."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def send(channel: socket.socket, *message: object) -> None:
+    """Send one line. Does nothing if the other side has ended."""
+    with suppress(OSError):
+        channel.sendall(json.dumps(message).encode() + b"\n")
+
+
+class Guardian:
+    """Starts one program, and ends it and all its descendants. `Program` describes the job."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel = channel
+        self._received = b""
+        self._is_connected = True
+        self._pid = self._session = 0
+        self._status: int | None = None
+        self._term_at = self._kill_at = inf
+        self._is_stopping = self._has_expired = False
+        #: Whether the program has ended by itself, and its children may go on.
+        self._lingers = False
+        while not (messages := self._receive()) and self._is_connected:
+            pass
+        self._job: dict[str, Any] = messages[0][0]
+        self._term_at, self._kill_at = self._job["deadline"]
+        self._early = messages[1:]
+
+    def run(self, streams: list[int]) -> None:
+        """Return when the program and its descendants have ended."""
+        if now() >= self._term_at:
+            send(self._channel, "ended", -signal.SIGTERM, True)
+            return
+        signals = _signal_pipe(signal.SIGCHLD, signal.SIGTERM)
+        try:
+            self._start(streams)
+        except OSError as error:
+            send(self._channel, "failed", error.errno)
+            return
+        send(self._channel, "started", self._pid)
+        self._obey(self._early)
+        while self._step():
+            self._wait(signals)
+        if not _prctl and not self._job["keeps_background"]:
+            self._signal_all(signal.SIGKILL)  # we cannot wait for children that we did not adopt
+        if not self._lingers:
+            send(self._channel, "ended", self._status, self._has_expired)
+
+    def _start(self, streams: list[int]) -> None:
+        if _prctl:
+            _prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+        session = os.getsid(0)
+        errors, errors_in_child = os.pipe()
+        self._pid = os.fork()
+        if self._pid == 0:
+            _exec(self._job, streams, errors_in_child)
+        # Signals to the command's process group, such as SIGKILL and SIGSTOP, must not reach us.
+        os.setsid()
+        self._session = session if self._job["shares_terminal"] else self._pid
+        for descriptor in (errors_in_child, *streams):
+            os.close(descriptor)
+        if number := os.read(errors, 16):
+            os.waitpid(self._pid, 0)
+            raise OSError(int(number), "")
+
+    def _step(self) -> bool:
+        """Collect ended children and send the signals that are due. Returns False at the end."""
+        if not self._reap():
+            return False
+        if self._status is not None and not (self._is_stopping or self._lingers):
+            if self._job["keeps_background"]:
+                self._lingers = True
+                send(self._channel, "ended", self._status, False)
+            else:
+                self._stop()
+        if self._lingers and not self._targets():
+            return False
+        if not self._is_stopping and now() >= self._term_at:
+            self._has_expired = True
+            self._stop()
+        if now() >= self._kill_at:
+            self._signal_all(signal.SIGKILL)
+        return self._status is None or now() < self._kill_at + GIVE_UP_S
+
+    def _wait(self, signals: int) -> None:
+        left_s = (self._kill_at if self._is_stopping else self._term_at) - now()
+        timeout_s = None if left_s == inf else left_s if left_s > 0 else KILL_AGAIN_S
+        channel = self._channel.fileno()
+        watched = [signals, channel] if self._is_connected else [signals]
+        ready, _, _ = select.select(watched, [], [], timeout_s)
+        if signals in ready and signal.SIGTERM in os.read(signals, 4096):
+            self._stop()
+        if channel in ready:
+            self._obey(self._receive())
+
+    def _receive(self) -> list[list[Any]]:
+        data = b""
+        with suppress(OSError):
+            data = self._channel.recv(1 << 16)
+        self._is_connected = bool(data)
+        *lines, self._received = (self._received + data).split(b"\n")
+        return [json.loads(line) for line in lines]
+
+    def _obey(self, messages: list[list[Any]]) -> None:
+        for kind, *values in messages:
+            if kind == "signal" and self._status is None:
+                with suppress(OSError):
+                    os.kill(self._pid, values[0])
+            elif kind == "stop":
+                self._stop()
+            elif kind == "deadline" and self._is_stopping:
+                self._kill_at = min(self._kill_at, values[1])
+            elif kind == "deadline":
+                self._term_at, self._kill_at = values
+        if not self._is_connected:
+            self._stop()
+
+    def _stop(self) -> None:
+        if self._is_stopping:
+            return
+        self._is_stopping = True
+        self._kill_at = min(self._kill_at, now() + self._job["grace_s"])
+        if now() < self._kill_at:
+            self._signal_all(signal.SIGTERM, signal.SIGCONT)  # a paused process must see it too
+
+    def _reap(self) -> bool:
+        """Collect the children that have ended. Returns whether any are left."""
+        try:
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] == self._pid and self._status is None:
+                    self._status = os.waitstatus_to_exitcode(ended[1])
+        except ChildProcessError:
+            return False
+        return True
+
+    def _signal_all(self, *numbers: int) -> None:
+        for pid in self._targets():
+            for number in numbers:
+                with suppress(OSError):
+                    os.kill(pid, number)
+
+    def _targets(self) -> list[int]:
+        if not _prctl:
+            if self._job["shares_terminal"]:
+                return [self._pid] if self._status is None else []
+            return [-self._pid]
+        found = _descendants()
+        return [pid for pid in found if not self._lingers or found[pid] == self._session]
+
+
+def _descendants() -> dict[int, int]:
+    """The session of each descendant of this process, by process id. Parents come first."""
+    children: dict[int, list[tuple[int, int]]] = {}
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
+            _, parent, _, session, *_ = file.read().rpartition(b")")[2].split()
+            children.setdefault(int(parent), []).append((int(name), int(session)))
+    found = children.pop(os.getpid(), [])
+    for pid, _ in found:
+        found.extend(children.pop(pid, ()))
+    return dict(found)
+
+
+def _signal_pipe(*numbers: int) -> int:
+    """Return a pipe that receives the numbers of these signals."""
+    receiving, sending = os.pipe()
+    os.set_blocking(sending, False)
+    signal.set_wakeup_fd(sending, warn_on_full_buffer=False)
+    for number in numbers:
+        signal.signal(number, lambda number, frame: None)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
+    return receiving
+
+
+def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
+    """Replace this process by the program, or write the number of the error."""
+    try:
+        signal.set_wakeup_fd(-1)
+        if _prctl:
+            _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))  # if the guardian is killed
+        if not job["shares_terminal"]:
+            os.setsid()
+        for number, descriptor in enumerate(streams):
+            os.dup2(descriptor, number)
+        with suppress(OSError):  # the command's directory may be closed to its user
+            os.chdir(job["directory"])
+        # Python ignores the first two, and the program would inherit that.
+        for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM):
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        os.execvpe(job["words"][0], job["words"], job["environment"])
+    except (OSError, ValueError) as error:
+        os.write(errors, b"%d" % (getattr(error, "errno", None) or errno.EINVAL))
+    finally:
+        os._exit(127)
+
+
+def serve() -> None:
+    """Fork a guardian for each request on standard input, until the command ends.
+
+    A request carries the guardian's socket and the program's three streams. Signals are blocked.
+    """
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel collects the guardians
+    requests = socket.socket(fileno=0)
+    while descriptors := socket.recv_fds(requests, 1, 4)[1]:
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
+        with socket.socket(fileno=descriptors[0]) as channel:
+            try:
+                if os.fork() == 0:
+                    _guard(channel, descriptors[1:])
+            except OSError as error:
+                send(channel, "failed", error.errno)
+        for descriptor in descriptors[1:]:
+            os.close(descriptor)
+
+
+def _guard(channel: socket.socket, streams: list[int]) -> NoReturn:
+    try:
+        os.dup2(1, 0)  # replaces the spawner's socket by the null device
+        Guardian(channel).run(streams)
+    finally:
+        os._exit(0)
+
+
+if __name__ == "__main__":
+    serve()

@@ -1,0 +1,256 @@
+"""`Program`: starts a program under a guardian, and reports its end."""
+
+from __future__ import annotations
+
+import atexit
+import errno
+import json
+import os
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
+
+from registry.programs import guardian
+from registry.programs.guardian import GIVE_UP_S, now, send
+
+#: The default time between SIGTERM and SIGKILL.
+GRACE_S = 5.0
+
+
+class Program:
+    """One run of a program. It counts as ended when all processes that it started have ended.
+
+    Only `wait` and the end of a `with` block, which stops the program, may block.
+
+    `stdin` is a file descriptor, or the whole input. `output` gets standard output and standard
+    error; None leaves them as ours. A program that `shares_terminal` stays in our process group, so
+    it can read from the terminal and gets the signals of the keyboard. `deadline` is the first
+    value of `set_deadline`. Another thread calls `on_end`.
+
+    When the program exits by itself, its remaining children are stopped. With `keeps_background`
+    they may run until this process ends, and daemons (which have a session of their own) for ever.
+    """
+
+    def __init__(
+        self,
+        words: Sequence[str],
+        *,
+        environment: Mapping[str, str] | None = None,
+        stdin: int | bytes = b"",
+        output: int | None = None,
+        shares_terminal: bool = False,
+        keeps_background: bool = False,
+        grace_s: float = GRACE_S,
+        deadline: tuple[float, float] = (inf, inf),
+        on_end: Callable[[], object] = lambda: None,
+    ) -> None:
+        """Raises `OSError` if this process is out of file descriptors."""
+        #: Whether the deadline has stopped the program.
+        self.has_expired = False
+        self._grace_s, self._on_end = grace_s, on_end
+        self._status, self._errno = -int(signal.SIGKILL), 0
+        self._ended, self._gone = threading.Event(), threading.Event()
+        self._job = {
+            "words": list(words),
+            "environment": dict(os.environ if environment is None else environment),
+            "directory": _directory(),
+            "shares_terminal": shares_terminal,
+            "keeps_background": keeps_background,
+            "grace_s": grace_s,
+            "deadline": deadline,
+        }
+        self._sending = threading.Lock()
+        #: Messages that wait for the job to be sent; None after that.
+        self._pending: list[tuple[object, ...]] | None = []
+        self._channel, theirs = socket.socketpair()
+        self._descriptors = [theirs.detach()]
+        try:
+            self._descriptors.append(os.dup(stdin) if isinstance(stdin, int) else _input(stdin))
+            for number in (1, 2):
+                self._descriptors.append(os.dup(number if output is None else output))
+        except OSError:
+            self._close_descriptors()
+            self._channel.close()
+            raise
+        _running.add(self)
+        threading.Thread(target=self._run, name="program", daemon=True).start()
+
+    def wait(self) -> int:
+        """Return the exit status; negative: the signal that ended the program.
+
+        Raises `OSError` if the program could not be started.
+        """
+        self._ended.wait()
+        if self._errno:
+            raise OSError(self._errno, os.strerror(self._errno))
+        return self._status
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the program, but not to its children."""
+        self._send("signal", number)
+
+    def set_deadline(self, term_at: float, kill_at: float) -> None:
+        """Stop the program at these times of `guardian.now`, even if this process is paused."""
+        self._send("deadline", term_at, kill_at)
+
+    def stop(self) -> None:
+        """Send SIGTERM to the program and its descendants, and SIGKILL after the grace time."""
+        self._send("stop")
+
+    def kill(self) -> None:
+        self.set_deadline(now(), now())
+
+    def __enter__(self) -> Program:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if not self._ended.is_set():
+            self.stop()
+            self._ended.wait()
+
+    def _send(self, *message: object) -> None:
+        with self._sending:
+            if self._pending is None:
+                send(self._channel, *message)
+            else:
+                self._pending.append(message)
+
+    def _run(self) -> None:
+        try:
+            self._start()
+            self._follow()
+        except OSError as error:
+            self._errno = error.errno or errno.EIO
+        finally:
+            with self._sending:
+                self._channel.close()
+            _running.discard(self)
+            self._gone.set()
+            self._report_end()
+
+    def _start(self) -> None:
+        try:
+            _spawner.request(self._descriptors)
+        finally:
+            self._close_descriptors()
+        send(self._channel, self._job)
+        with self._sending:
+            for message in self._pending or ():
+                send(self._channel, *message)
+            self._pending = None
+
+    def _follow(self) -> None:
+        pid = 0
+        with suppress(ConnectionError), self._channel.makefile("rb") as lines:
+            for kind, *values in map(json.loads, lines):
+                if kind == "started":
+                    pid = values[0]
+                elif kind == "failed":
+                    raise OSError(values[0], "")
+                else:
+                    self._status, self.has_expired = values
+                    self._report_end()
+        if pid and not self._ended.is_set():  # the guardian was killed
+            with suppress(OSError):
+                os.killpg(pid, signal.SIGKILL)
+
+    def _report_end(self) -> None:
+        if not self._ended.is_set():
+            self._ended.set()
+            self._on_end()
+
+    def _close_descriptors(self) -> None:
+        while self._descriptors:
+            os.close(self._descriptors.pop())
+
+
+def start_error(words: Sequence[str], error: OSError) -> str:
+    """Why a program cannot be started, in the wording that existing scripts expect."""
+    if "/" not in words[0] and isinstance(error, FileNotFoundError):
+        return f'exec: "{words[0]}": executable file not found in $PATH'
+    return f"fork/exec {words[0]}: {(error.strerror or str(error)).lower()}"
+
+
+def _directory() -> str:
+    try:
+        return os.getcwd()
+    except OSError:  # it was deleted
+        return "."
+
+
+def _input(data: bytes) -> int:
+    """Return a file descriptor from which `data` can be read."""
+    if not data:
+        return os.open(os.devnull, os.O_RDONLY)
+    reading, writing = os.pipe()
+
+    def feed() -> None:
+        with suppress(BrokenPipeError), open(writing, "wb") as pipe:  # a program need not read
+            pipe.write(data)
+
+    threading.Thread(target=feed, name="program-input", daemon=True).start()
+    return reading
+
+
+class _Spawner:
+    """The process that forks guardians. It starts with the first program, and ends with us."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._socket: socket.socket | None = None
+        self._pid = 0
+
+    def request(self, descriptors: list[int]) -> None:
+        with self._lock:
+            if self._socket is not None:
+                with suppress(ConnectionError):  # it was killed: start another
+                    socket.send_fds(self._socket, [b"."], descriptors)
+                    return
+                self.close()
+            socket.send_fds(self._start(), [b"."], descriptors)
+
+    def _start(self) -> socket.socket:
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            self._pid = os.posix_spawn(
+                sys.executable,
+                [sys.executable, "-I", "-S", guardian.__file__],
+                os.environ,
+                file_actions=[
+                    (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0),
+                    (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_RDWR, 0),
+                    (os.POSIX_SPAWN_DUP2, 1, 2),
+                ],
+                setsigmask=signal.valid_signals(),
+            )
+            self._socket = ours.dup()
+        return self._socket
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+            with suppress(OSError):
+                os.kill(self._pid, signal.SIGKILL)  # it may be paused
+                os.waitpid(self._pid, 0)
+
+
+_spawner = _Spawner()
+#: The programs whose guardian runs.
+_running: set[Program] = set()
+
+
+@atexit.register
+def _stop_all() -> None:
+    """End all programs before this process. After a crash, the guardians do that by themselves."""
+    programs, began = list(_running), now()
+    for program in programs:
+        program.stop()
+    with suppress(KeyboardInterrupt):
+        for program in programs:
+            program._gone.wait(began + program._grace_s + GIVE_UP_S - now())
+    _spawner.close()

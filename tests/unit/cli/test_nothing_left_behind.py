@@ -1,0 +1,107 @@
+"""No command and no agent leaves a process behind, however it ends."""
+
+from __future__ import annotations
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from registry.testing.command_line import command_process
+from registry.testing.process import AgentProcess, wait_until
+from support.stubborn import family
+
+HUP, QUIT, TERM, KILL = signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM, signal.SIGKILL
+
+
+def words_of(command: str, name: str) -> list[str]:
+    return {
+        "lock": ["lock", name],
+        "lock-stdin": ["lock", "-pass-stdin", name],
+        "watch": ["watch", "-type=key", f"-key={name}"],
+        "exec": ["exec", "-wait=10m"],
+    }[command]
+
+
+@pytest.mark.parametrize(
+    ("command", "number"),
+    [("lock", HUP), ("lock", KILL), ("lock-stdin", QUIT), ("watch", KILL), ("exec", HUP)],
+)
+def test_a_signal_ends_the_whole_program(
+    agent: AgentProcess, tmp_path: Path, command: str, number: int
+) -> None:
+    with (
+        family(tmp_path, ignores_sigterm=False) as started,
+        command_process(agent, *words_of(command, tmp_path.name), str(started.script)) as process,
+    ):
+        started.wait_for_start()
+        process.send_signal(number)
+        started.wait_for_end()
+        assert "Traceback" not in process.communicate(timeout=30)[1]
+
+
+@pytest.mark.slow
+def test_children_that_ignore_sigterm_are_killed(agent: AgentProcess, tmp_path: Path) -> None:
+    """All cases run together, because each takes the grace time."""
+    cases = [(each, n) for each in ("lock", "lock-stdin", "watch") for n in (HUP, TERM, KILL)]
+    with ExitStack() as stack:
+        runs = []
+        for command, number in [*cases, ("exec", TERM)]:
+            name = f"{command}-{number}"
+            started = stack.enter_context(family(tmp_path / name))
+            words = [*words_of(command, name), str(started.script)]
+            process = stack.enter_context(command_process(agent, *words))
+            started.wait_for_start()
+            process.send_signal(number)
+            runs.append((started, process, number != KILL and command != "exec"))
+        for started, process, waits_for_them in runs:
+            process.wait(60)
+            assert not (waits_for_them and started.running())
+            started.wait_for_end()
+
+
+def test_the_lock_is_held_until_the_children_have_ended(
+    agent: AgentProcess, tmp_path: Path
+) -> None:
+    with family(tmp_path, ignores_sigterm=False, then="exit 0") as started:
+        agent.run("lock", "children", str(started.script))
+        assert started.running() == set()
+
+
+def test_a_program_reads_the_terminal_and_ends_with_it(agent: AgentProcess, tmp_path: Path) -> None:
+    master, terminal = pty.openpty()
+    login = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"
+    then = f"trap '' HUP; read line </dev/tty; echo $line > {tmp_path}/line; exec sleep 300"
+    with family(tmp_path, ignores_sigterm=False, then=then) as started:
+        lock = ["-m", "registry", "lock", f"-http-addr={agent.http_address}", "-pass-stdin", "tty"]
+        words = [sys.executable, "-c", login, sys.executable, *lock, str(started.script)]
+        with subprocess.Popen(words, stdin=terminal) as process, ExitStack() as stack:
+            stack.callback(process.kill)
+            os.close(terminal)
+            os.write(master, b"typed\n")
+            line = tmp_path / "line"
+            wait_until(lambda: line.exists() and line.read_text() == "typed\n", "the typed line")
+            os.close(master)
+            process.wait(30)
+        assert started.running() == set()
+    assert agent.client.kv_list("tty/") == []
+
+
+def test_a_killed_agent_leaves_no_check_or_handler(tmp_path: Path) -> None:
+    with family(tmp_path / "check") as check, family(tmp_path / "watch") as handler:
+        config: dict[str, object] = {
+            "data_dir": "",
+            "enable_script_checks": True,
+            "check": {"name": "c", "args": [str(check.script)], "interval": "1s", "timeout": "5m"},
+            "watches": [{"type": "key", "key": "k", "args": [str(handler.script)]}],
+        }
+        with AgentProcess(tmp_path, arguments=("-dev",), config=config):
+            check.wait_for_start()
+            handler.wait_for_start()
+        check.wait_for_end()
+        handler.wait_for_end()

@@ -1,0 +1,87 @@
+"""A program and all its descendants end together."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from registry.programs import program as module
+from registry.programs.guardian import now
+from registry.programs.program import Program
+from registry.testing.process import wait_until
+from support.stubborn import family, is_running
+
+
+def output_of(tmp_path: Path, *words: str, **environment: str) -> str:
+    with (tmp_path / "out").open("w") as out:
+        given = {"PATH": os.environ["PATH"], **environment}
+        assert Program(words, output=out.fileno(), environment=given).wait() == 0
+    return (tmp_path / "out").read_text()
+
+
+def test_stop_ends_descendants_that_ignore_sigterm(tmp_path: Path) -> None:
+    with family(tmp_path) as started:
+        with Program([str(started.script)], grace_s=0.2) as program:
+            started.wait_for_start()
+        assert started.running() == set()
+        assert not program.has_expired
+
+
+def test_children_end_before_the_end_of_the_program_is_reported(tmp_path: Path) -> None:
+    with family(tmp_path, then="exit 3") as started:
+        assert Program([str(started.script)], grace_s=0.1).wait() == 3
+        assert started.running() == set()
+
+
+def test_background_children_stay_until_the_stop_and_daemons_for_ever(tmp_path: Path) -> None:
+    with family(tmp_path, then="exit 0") as started:
+        program = Program([str(started.script)], grace_s=0, keeps_background=True)
+        assert program.wait() == 0
+        assert started.running() == {"child", "daemon"}
+        program.stop()
+        wait_until(lambda: program not in module._running, "the end of the guardian")
+        assert started.running() == {"daemon"}
+
+
+def test_a_deadline_stops_the_program(tmp_path: Path) -> None:
+    with family(tmp_path) as started:
+        program = Program([str(started.script)], grace_s=300, deadline=(now() + 300, now() + 300))
+        started.wait_for_start()
+        program.set_deadline(now(), now() + 0.2)
+        program.wait()
+        assert (started.running(), program.has_expired) == (set(), True)
+
+
+def test_no_program_starts_after_its_deadline(tmp_path: Path) -> None:
+    program = Program(["/no/such/program"], deadline=(now(), now() + 300))
+    assert (program.wait(), program.has_expired) == (-signal.SIGTERM, True)
+
+
+def test_the_group_of_a_killed_guardian_is_killed(tmp_path: Path) -> None:
+    with family(tmp_path, then="kill -9 $PPID; exec sleep 300") as started:
+        assert Program([str(started.script)]).wait() == -signal.SIGKILL
+        wait_until(lambda: started.running() <= {"daemon"}, "the end of the process group")
+
+
+def test_a_killed_spawner_is_replaced() -> None:
+    assert Program(["true"]).wait() == 0
+    os.kill(pid := module._spawner._pid, signal.SIGKILL)
+    wait_until(lambda: not is_running(pid), "the end of the spawner")
+    assert Program(["true"]).wait() == 0
+
+
+def test_the_program_inherits_nothing_from_the_guardian(tmp_path: Path) -> None:
+    assert output_of(tmp_path, "env", A="ä") == f"PATH={os.environ['PATH']}\nA=ä\n"
+    assert output_of(tmp_path, "ls", "/proc/self/fd").split() == ["0", "1", "2", "3"]
+    words = ("grep", "SigBlk", "/proc/self/status")
+    assert output_of(tmp_path, *words) == subprocess.check_output(words, text=True)
+    assert Program(["sh", "-c", "kill -PIPE $$"]).wait() == -signal.SIGPIPE
+
+
+def test_a_null_byte_is_an_error_of_the_start() -> None:
+    with pytest.raises(OSError, match="Invalid argument"):
+        Program(["echo", "\0"]).wait()
