@@ -1,6 +1,22 @@
-"""`python -m registry` runs the same program as the `registry` command."""
+"""The start of the `registry` command, and of `python -m registry`."""
 
-from registry.cli.main import main
+import sys
+
+
+def main() -> int:
+    """Run the command line. No signal during its imports causes a traceback, or kills an agent."""
+    try:
+        if sys.argv[1:2] == ["agent"]:
+            import signal
+
+            # They wait for `registry.agent.process.signals`.
+            held = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+            signal.pthread_sigmask(signal.SIG_BLOCK, held)
+        from registry.cli.main import main as run
+    except KeyboardInterrupt:
+        return 130
+    return run()
+
 
 if __name__ == "__main__":
     raise SystemExit(main())

@@ -34,7 +34,7 @@ from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.orders import Orders
 from registry.agent.local.state import LocalState
 from registry.agent.plugin_facts import agent_facts
-from registry.agent.process.logs import LogTap
+from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
 from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
@@ -139,7 +139,7 @@ class AgentNode:
 
     def dump_metrics(self, out: TextIO) -> None:
         """Write the metrics of the last interval as JSON (on SIGUSR1)."""
-        print(json.dumps(self._metrics.summary(), indent=2), file=out, flush=True)
+        write_line(out, json.dumps(self._metrics.summary(), indent=2))
 
     async def run(self) -> None:
         """Run until `stop`. Raises `ConfigError` or `StorageError` if the agent fails."""

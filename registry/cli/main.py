@@ -152,7 +152,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     write_utf8()
     try:
         status = _dispatch(words)
-        sys.stdout.flush()  # flush here, where a closed pipe is handled
+        if words[:1] != ["agent"]:  # a lost log line is no failure of an agent
+            sys.stdout.flush()  # flush here, where a closed pipe is handled
         return status
     except (CommandError, RegistryError) as problem:
         from registry.cli.denials import warn_of_denial

@@ -42,7 +42,7 @@ def requirements(project: Path) -> list[str]:
 def test_the_distribution_has_a_name_of_its_own() -> None:
     project = tomllib.loads(PROJECTS[0].read_text())["project"]
     assert project["name"] == NAME
-    assert project["scripts"] == {"registry": "registry.cli.main:main"}
+    assert project["scripts"] == {"registry": "registry.__main__:main"}
 
 
 @pytest.mark.parametrize("project", PROJECTS, ids=lambda path: path.parent.name)

@@ -17,13 +17,13 @@ import logging
 import os
 import re
 import sys
-import time
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from datetime import datetime
 from pathlib import Path
 from typing import TextIO
 
+from registry.agent.process.log_files import LogFile, is_device
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
@@ -117,78 +117,61 @@ def formatter(*, as_json: bool) -> logging.Formatter:
     return JsonFormatter() if as_json else TextFormatter()
 
 
+def write_line(stream: TextIO, text: str) -> None:
+    """Print a line now, or drop it: a closed pipe or terminal or a full disk must not stop us."""
+    with contextlib.suppress(OSError):
+        print(text, file=stream, flush=True)
+
+
 class OutputHandler(logging.StreamHandler[TextIO]):
-    """Writes to standard output. Drops lines without an error once the reader closes the pipe."""
+    """Writes to standard output. Drops the lines that cannot be written, like `write_line`."""
 
     def handleError(self, record: logging.LogRecord) -> None:
-        if not isinstance(sys.exception(), BrokenPipeError):
+        if not isinstance(sys.exception(), OSError):
             super().handleError(record)
 
 
 class RotatingFile(logging.Handler):
-    """A log file that is renamed to `NAME-<unix nanoseconds>.EXT` when it is too old or too large.
-
-    `max_files` rotated files are kept; 0 keeps all, a negative number none. `max_bytes` and
-    `max_age_s` of 0 mean no limit.
-    """
+    """Writes to a `LogFile`. Reports a failure once; the file later says how much is lost."""
 
     def __init__(self, path: Path, *, max_bytes: int, max_age_s: float, max_files: int) -> None:
+        self._file = LogFile(path, max_bytes, max_age_s, max_files, self._warn)
+        self._lost = 0
         super().__init__()
-        self.path, self._max_bytes, self._max_age_s = path, max_bytes, max_age_s
-        self._max_files = max_files
-        self._file = self._open()
-
-    def _open(self) -> TextIO:
-        file = self.path.open("a", encoding="utf-8", errors="backslashreplace")
-        self._size = file.tell()
-        self._opened_s = time.monotonic()
-        return file
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            line = self.format(record) + "\n"
-            size = len(line.encode("utf-8", "backslashreplace"))
-            if self._is_due(size):
-                self._rotate()
-            self._file.write(line)
-            self._file.flush()
-            self._size += size
+            text = self.format(record) + "\n"
+            if self._lost:
+                text = f"{self._line(f'log lines are lost: count={self._lost}')}\n{text}"
+            self._file.append(text.encode("utf-8", "backslashreplace"))
+            self._lost = 0
+        except OSError as error:
+            if not self._lost:
+                path = self._file.path
+                self._warn(f'cannot write the log file: path={path} error="{error.strerror}"')
+            self._lost += 1
         except Exception:
             self.handleError(record)
 
-    def _is_due(self, size: int) -> bool:
-        too_large = 0 < self._max_bytes < self._size + size and self._size > 0
-        return too_large or 0 < self._max_age_s <= time.monotonic() - self._opened_s
+    def _line(self, text: str) -> str:
+        return self.format(logging.LogRecord(ROOT, logging.ERROR, "", 0, text, None, None))
 
-    def _rotate(self) -> None:
-        self._file.close()
-        rotate(self.path, self._max_files)
-        self._file = self._open()
+    def _warn(self, text: str) -> None:
+        write_line(sys.stderr, self._line(text))
 
     def close(self) -> None:
         self._file.close()
         super().close()
 
 
-def rotate(path: Path, max_files: int) -> None:
-    """Rename a file and delete the oldest renamed ones, as `RotatingFile` describes."""
-    path.rename(path.with_name(f"{path.stem}-{time.time_ns()}{path.suffix}"))
-    if max_files == 0:
-        return
-    pattern = re.compile(re.escape(path.stem) + r"-\d+" + re.escape(path.suffix))
-    old = [item for item in path.parent.iterdir() if pattern.fullmatch(item.name)]
-    old.sort(key=lambda item: (len(item.name), item.name))
-    for item in old[: max(0, len(old) - max(0, max_files))]:
-        item.unlink(missing_ok=True)
-
-
 def log_path(log_file: str) -> Path:
     """Return the path for `log_file`: `consul.log` in a directory, else with the suffix `.log` if
-    it has none."""
+    it has none. A device, such as /dev/stderr, keeps its name."""
     path = Path(log_file)
     if log_file.endswith("/") or os.path.isdir(path):
         return path / "consul.log"
-    return path if path.suffix else path.with_name(path.name + ".log")
+    return path if path.suffix or is_device(path) else path.with_name(path.name + ".log")
 
 
 class LogTap:
@@ -312,7 +295,6 @@ def set_level(level: int, tap: LogTap) -> None:
 def _file_handler(config: AgentConfig) -> logging.Handler:
     path = log_path(config.log_file)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
         return RotatingFile(
             path,
             max_bytes=config.log_rotate_bytes,

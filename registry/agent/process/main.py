@@ -25,7 +25,7 @@ from registry.agent.process.ending import (
     Ending,
     exit_reason,
 )
-from registry.agent.process.signals import handle_signals
+from registry.agent.process.signals import EarlySignals, handle_signals
 from registry.agent.process.startup import AgentStartup
 from registry.background import SWITCH_INTERVAL_S
 from registry.errors import RegistryError, StorageError
@@ -36,7 +36,7 @@ logger = logging.getLogger("registry.agent")
 _HANGS = "something hangs, perhaps the disk"
 
 
-def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
+def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignals) -> int:
     """Run an agent until a signal or a request stops it. Returns 0 after a clean exit.
 
     Raises `RegistryError` with one line if the agent cannot start or fails.
@@ -44,8 +44,9 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
     loaded = startup.loaded
     tap = logs.LogTap()
     logs.configure(loaded.config, tap)
+    signals.defers_stop = True
     node = AgentNode(startup, front_ends, tap)
-    print(start_banner(loaded.config, node.node_id), flush=True)
+    logs.write_line(sys.stdout, start_banner(loaded.config, node.node_id))
     for warning in loaded.warnings:
         logger.warning("%s", warning)
     ending = Ending(loaded.config.pid_file)
@@ -56,7 +57,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
     with _pid_file(loaded.config.pid_file):
         try:
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-                runner.run(_serve(node, ending))
+                runner.run(_serve(node, ending, signals))
         except Exception:
             if node.failure is None:
                 raise
@@ -67,8 +68,8 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds) -> int:
     return 0
 
 
-async def _serve(node: AgentNode, ending: Ending) -> None:
-    handle_signals(_signals(node, ending, asyncio.get_running_loop()))
+async def _serve(node: AgentNode, ending: Ending, signals: EarlySignals) -> None:
+    handle_signals(_signals(node, ending, asyncio.get_running_loop()), signals.pending)
     async with task_group() as group:
         announcing = group.create_task(_announce(node))
         try:
@@ -79,8 +80,7 @@ async def _serve(node: AgentNode, ending: Ending) -> None:
 
 async def _announce(node: AgentNode) -> None:
     await node.running.wait()
-    with contextlib.suppress(BrokenPipeError):  # the log ignores a closed pipe, too
-        print("==> Consul agent running!", flush=True)
+    logs.write_line(sys.stdout, "==> Consul agent running!")
 
 
 def _signals(
@@ -110,6 +110,7 @@ def _signals(
         signal.SIGTERM: lambda: end("terminated", leave=config.leave_on_terminate),
         signal.SIGHUP: lambda: loop.call_soon_threadsafe(node.reload_wanted.set),
         signal.SIGUSR1: lambda: loop.call_soon_threadsafe(node.dump_metrics, sys.stderr),
+        signal.SIGUSR2: lambda: None,
     }
 
 

@@ -1,27 +1,73 @@
-"""Handles signals in a separate thread, so that they work while the event loop hangs."""
+"""The agent's signals, from the first line of the program to its end.
+
+    until the command is imported    `registry.__main__` blocks them
+    imports and configuration        `EarlySignals`: a stop exits at once, others wait
+    from the opening of the store    `EarlySignals`: all wait
+    while the event loop runs        `handle_signals`
+
+This module imports little, because it is needed first.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import socket
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+
+STOPPING = (signal.SIGINT, signal.SIGTERM)
+#: SIGUSR2 means nothing, but scripts for other daemons send it, and it would end the process.
+HANDLED = (*STOPPING, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 
-def handle_signals(handlers: Mapping[int, Callable[[], object]]) -> None:
-    """Start a thread that calls these handlers, by the number of their signal.
+class EarlySignals:
+    """Receives signals during a `with` block, until `handle_signals` takes over."""
 
-    Call this in the main thread while the event loop runs. It replaces the loop's own wake-up file
-    for signals until the loop ends.
+    def __init__(self) -> None:
+        #: The signals that the agent must still handle, each once.
+        self.pending: list[int] = []
+        #: Set this before the agent opens something that it should close.
+        self.defers_stop = False
+
+    def _receive(self, number: int, frame: object) -> None:
+        if number in STOPPING and not self.defers_stop:
+            os._exit(0)
+        if number in STOPPING and any(each in STOPPING for each in self.pending):
+            os._exit(1)  # a second signal means that the user does not want to wait
+        if number not in self.pending:
+            self.pending.append(number)
+
+    def __enter__(self) -> EarlySignals:
+        self._before = {number: signal.signal(number, self._receive) for number in HANDLED}
+        self._mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
+        for number, handler in self._before.items():
+            if signal.getsignal(number) == self._receive:
+                signal.signal(number, handler)
+
+
+def handle_signals(
+    handlers: Mapping[int, Callable[[], object]], pending: Sequence[int] = ()
+) -> None:
+    """Start a thread that calls these handlers, for the `pending` signals and all later ones.
+
+    The thread works even while the event loop hangs. Call this in the main thread while the loop
+    runs. It replaces the loop's own wake-up file for signals until the loop ends.
     """
     receiving, sending = socket.socketpair()
     sending.setblocking(False)
+    wakeup = sending.detach()
+    signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
     for number in handlers:
         # The interpreter writes the number of a signal to the socket only if it has a handler.
         signal.signal(number, lambda number, frame: None)
         signal.siginterrupt(number, False)
-    signal.set_wakeup_fd(sending.detach(), warn_on_full_buffer=False)
+    os.write(wakeup, bytes(pending))
 
     def listen() -> None:
         while numbers := receiving.recv(64):

@@ -15,10 +15,12 @@ from __future__ import annotations
 import atexit
 import os
 import sys
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from registry.agent.process.signals import EarlySignals
 from registry.cli.command import CommandError, Invocation, command
 from registry.errors import ConfigError, RegistryError
 from registry.goflags import HelpWanted
@@ -32,6 +34,11 @@ if TYPE_CHECKING:
 @command("agent [options]", http="", raw=True)
 def agent(call: Invocation) -> int:
     """Runs an agent in the foreground."""
+    with EarlySignals() as signals:
+        return _start(call, signals)
+
+
+def _start(call: Invocation, signals: EarlySignals) -> int:
     status_of_run: list[int] = []
     atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
     from registry.agent.process.collector import collect_new_objects_only
@@ -43,7 +50,7 @@ def agent(call: Invocation) -> int:
     try:
         startup = read_startup(call.arguments)
         with early_sockets(startup.loaded.config) as sockets:
-            status = _run(startup, sockets)
+            status = _run(startup, sockets, signals)
     except HelpWanted:
         from registry.config.flags import agent_help
 
@@ -57,7 +64,7 @@ def agent(call: Invocation) -> int:
     return status
 
 
-def _run(startup: AgentStartup, sockets: OpenSockets) -> int:
+def _run(startup: AgentStartup, sockets: OpenSockets, signals: EarlySignals) -> int:
     """Import the rest of the program while clients already connect, and run the agent."""
     defer_package("uvicorn", Config="config", Server="server")
     defer_package("watchfiles", watch="main")
@@ -72,7 +79,7 @@ def _run(startup: AgentStartup, sockets: OpenSockets) -> int:
     from registry.http.shapes.watch_data import render_watch
 
     makers = (partial(HttpServer, sockets=sockets), DnsServer)
-    return run_agent(startup, FrontEnds(makers, render_watch, show_record))
+    return run_agent(startup, FrontEnds(makers, render_watch, show_record), signals)
 
 
 def _end_quickly(status_of_run: list[int]) -> None:
@@ -82,8 +89,9 @@ def _end_quickly(status_of_run: list[int]) -> None:
     is empty, and the process ends as usual.
     """
     if status_of_run:
-        sys.stdout.flush()
-        sys.stderr.flush()
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError):
+                stream.flush()
         os._exit(status_of_run[0])
     from registry.config.files import wait_for_watching_threads
 

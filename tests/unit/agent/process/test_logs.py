@@ -105,6 +105,7 @@ def test_a_full_file_is_renamed_and_old_files_are_removed(
 
 
 def test_an_old_file_is_renamed(tmp_path: Path) -> None:
+    (tmp_path / "a.log").write_text("old\n")
     handler = logs.RotatingFile(tmp_path / "a.log", max_bytes=0, max_age_s=1e-9, max_files=0)
     handler.emit(record("one"))  # type: ignore[arg-type]
     handler.close()
