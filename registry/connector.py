@@ -13,6 +13,7 @@ from typing import Any, BinaryIO, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from registry.errors import ConfigError, Unavailable
+from registry.urls import INVALID_URL, shown_url
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8500"
 
@@ -106,14 +107,15 @@ def _parse_address(address: str) -> tuple[str, str]:
         address = f"{scheme}://{address}"
     elif scheme not in ("http", "https"):
         raise ConfigError(f"Unknown protocol scheme: {scheme}")
+    shown = shown_url(address)
     try:
         parts = urlsplit(address)
         port = parts.port
     except ValueError as problem:
-        raise ConfigError(f"not an address of an agent: {address} ({problem})") from problem
+        raise ConfigError(f"not an address of an agent: {shown} ({INVALID_URL})") from problem
     if not parts.hostname:
         raise ConfigError(
-            f"not an address of an agent: {address} (want host:port, http://, https:// or unix://)"
+            f"not an address of an agent: {shown} (want host:port, http://, https:// or unix://)"
         )
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     return f"{parts.scheme}://{host}:{port or (443 if parts.scheme == 'https' else 80)}", ""

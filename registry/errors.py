@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from registry.urls import with_shown_urls
+
 
 class RegistryError(Exception):
     """Base of all exceptions here; `str()` is one line that tells the user what to do."""
@@ -249,6 +251,7 @@ class ConfigError(RegistryError):
     """A configuration file, flag or definition is wrong; the message says which, where and why."""
 
     def __init__(self, reason: str, *, file: str | None = None, field: str | None = None) -> None:
+        reason = with_shown_urls(reason)
         self.file, self.field, self.reason = file, field, reason
         where = ": ".join(part for part in (file, field) if part)
         super().__init__(_one_line(f"{where}: {reason}" if where else reason))

@@ -15,6 +15,7 @@ import msgspec
 from registry.agent.output import OutputTail
 from registry.config.tls import load_authorities
 from registry.config.values import AgentConfig
+from registry.urls import INVALID_URL, with_shown_urls
 
 if TYPE_CHECKING:
     import httpx
@@ -161,7 +162,9 @@ def reason_of(problem: BaseException) -> str:
         return f"stopped after {REDIRECTS_MAX} redirects"
     if isinstance(problem, httpx.RemoteProtocolError) and "without sending" in str(problem):
         return "EOF"
-    return str(problem) or type(problem).__name__
+    if isinstance(problem, httpx.InvalidURL) or "location header" in str(problem):
+        return INVALID_URL
+    return with_shown_urls(str(problem)) or type(problem).__name__
 
 
 def _target_of(problem: BaseException) -> tuple[str, str]:

@@ -7,6 +7,8 @@ import os
 import sys
 from collections.abc import Sequence
 
+from registry.urls import with_shown_urls
+
 
 def write_utf8() -> None:
     """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
@@ -43,6 +45,7 @@ def drop_output() -> None:
 
 def warn(text: str) -> None:
     """Print a message on standard error; in red on a terminal, unless NO_COLOR is set."""
+    text = with_shown_urls(text)
     if sys.stderr.isatty() and "NO_COLOR" not in os.environ:
         text = f"\033[31m{text}\033[0m"
     print(text, file=sys.stderr)

@@ -18,6 +18,7 @@ from registry.config.loading import LoadedConfig
 from registry.config.merging import StructT, flattened
 from registry.config.settling import OWN_ADDRESSES
 from registry.config.values import AgentConfig
+from registry.urls import with_shown_urls
 from registry.values.durations import format_duration
 
 ItemKind = Literal["service", "check", "watch", "key", "plugin"]
@@ -148,4 +149,4 @@ def _shown(leaves: Mapping[str, Any], path: str) -> str:
     value = leaves[path]
     if _path_in_file(path) != path and isinstance(value, int):
         return format_duration(value)
-    return msgspec.json.encode(value).decode()
+    return with_shown_urls(msgspec.json.encode(value).decode())

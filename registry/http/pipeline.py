@@ -49,6 +49,7 @@ from registry.http.targets import resolve
 from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
+from registry.urls import shown_url
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
@@ -411,15 +412,11 @@ def _described(request: ApiRequest, path: bytes, query: bytes) -> str:
     if request.pattern.startswith("/v1/acl/") and request.argument:
         url = f"{request.pattern}<hidden>"
     if query:
-        url += "?" + "&".join(map(_without_token, re.split("[&;]", query.decode("latin-1"))))
+        url += "?" + query.decode("latin-1").replace(";", "&")
+    shown = shown_url(url[:_SHOWN_URL_MAX], "<hidden>", ("text",))  # `text` is a searched value
     if len(url) > _SHOWN_URL_MAX:
-        url = f"{url[:_SHOWN_URL_MAX]}…({len(url)} characters)"
-    return f"method={request.method} url={url} from={format_address(request.client)}"
-
-
-def _without_token(parameter: str) -> str:
-    name = unquote(parameter.partition("=")[0])  # `text` is a searched value
-    return f"{name}=<hidden>" if name in ("token", "text") else parameter
+        shown += f"…({len(url)} characters)"
+    return f"method={request.method} url={shown} from={format_address(request.client)}"
 
 
 def _quoted(text: str) -> str:

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
+from registry.urls import with_shown_urls
 
 logger = logging.getLogger("registry.plugins")
 
@@ -116,6 +117,7 @@ class PluginRecord:
             reason = " ".join(f"{type(error).__name__}: {error}".split())
             traceback = _own_traceback(error)
         self.errors_total += 1
+        reason = with_shown_urls(reason)
         kept = f"{hook}: {reason}"
         if kept in self.errors:
             traceback = None  # already in the log

@@ -1,17 +1,15 @@
 """The settings of plugins for reports, with secrets hidden.
 
 A field is secret if its type says so (`registry.hooks.Secret`), or if its name sounds like a secret
-and its value is not a number. The password in a URL is secret too, and so are its parameters with
-such names.
+and its value is not a number. URLs are shown by `registry.urls`.
 """
 
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 from msgspec.inspect import (
@@ -24,20 +22,10 @@ from msgspec.inspect import (
     type_info,
 )
 
-HIDDEN: Final = "hidden"
+from registry.urls import MASK, sounds_secret, with_shown_urls
 
 #: Deeper values are shown as "…".
 _DEPTH_MAX = 20
-
-_SECRET_NAME = re.compile(
-    r"(^|[_.-])(secret|token|password|passwd|passphrase|credential|authorization|cookie|"
-    r"(api|private|signing|encryption|access)[_.-]?key)s?($|[_.-])"
-)
-_CAMEL = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
-
-#: Match "user:password@" and "?name=value" in a URL.
-_USER = re.compile(r"(?<=://)([^/@:\s]*):[^/@\s]*@")
-_PARAMETER = re.compile(r"(?<=[?&])([^=&#\s]+)=([^&#\s]+)")
 
 
 def shown_settings(settings: msgspec.Struct) -> dict[str, Any]:
@@ -60,13 +48,9 @@ def _struct(struct: msgspec.Struct, depth: int) -> dict[str, Any]:
 
 
 def _field(names: tuple[str, ...], value: object, depth: int, *, marked: bool = False) -> Any:
-    if marked or (_sounds_secret(names) and not isinstance(value, (bool, int, float))):
-        return value if value is None or value == "" else HIDDEN
+    if marked or (any(map(sounds_secret, names)) and not isinstance(value, (bool, int, float))):
+        return value if value is None or value == "" else MASK
     return _value(value, depth + 1)
-
-
-def _sounds_secret(names: tuple[str, ...]) -> bool:
-    return any(_SECRET_NAME.search(_CAMEL.sub("_", name).lower()) for name in names)
 
 
 def _value(value: object, depth: int) -> Any:
@@ -81,23 +65,11 @@ def _value(value: object, depth: int) -> Any:
     if isinstance(value, enum.Enum):
         return _value(value.value, depth + 1)
     if isinstance(value, str):
-        return _text(value)
+        return with_shown_urls(value)
     try:
         return msgspec.to_builtins(value)
     except (TypeError, msgspec.ValidationError):
         return f"a value of type {type(value).__name__}"
-
-
-def _text(text: str) -> str:
-    """The text without the password and the secret parameters of a URL."""
-    if "://" not in text:
-        return text
-
-    def hide(found: re.Match[str]) -> str:
-        name, value = found.groups()
-        return f"{name}={HIDDEN if _sounds_secret((name,)) else value}"
-
-    return _PARAMETER.sub(hide, _USER.sub(rf"\1:{HIDDEN}@", text))
 
 
 @lru_cache(maxsize=256)

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from registry.hooks import Secret
+from registry.urls import INVALID_URL, shown_url
 
 from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER
 
@@ -39,8 +40,12 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     token: str = ""
 
     def __post_init__(self) -> None:
-        parts = urlsplit(self.url)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
+        try:
+            parts = urlsplit(self.url)
+            has_host = parts.hostname and parts.port != 0
+        except ValueError:
+            raise ValueError(f"url is an {INVALID_URL}") from None
+        if parts.scheme not in ("http", "https") or not has_host:
             raise ValueError("url must be http://… or https://…")
         for name in self.headers:
             if name.lower() in OWN_HEADERS:
@@ -48,7 +53,5 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def place(self) -> str:
-        """The URL for logs, without user, password and query, which may contain secrets."""
-        parts = urlsplit(self.url)
-        port = f":{parts.port}" if parts.port else ""
-        return f"{parts.scheme}://{parts.hostname}{port}{parts.path}"
+        """The URL for logs, without credentials."""
+        return shown_url(self.url)

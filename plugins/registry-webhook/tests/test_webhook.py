@@ -46,7 +46,7 @@ def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def settings(receiver: Stub, **more: Any) -> Settings:
-    given = {"url": f"http://{receiver.address}/changes?key=hidden", "secret": SECRET, **more}
+    given = {"url": f"http://{receiver.address}/changes?key=k3y", "secret": SECRET, **more}
     return msgspec.convert(given, Settings, strict=True)
 
 
@@ -181,10 +181,10 @@ async def test_a_rejection_raises_an_error_without_secrets(
     receiver.answers[TARGET] = (status, b"not\n today" + b"!" * 100_000)
     with pytest.raises(DeliveryFailed) as caught:
         await sender.send([change(1)])
-    place = f"http://{receiver.address}/changes"
+    place = f"http://{receiver.address}/changes?key=hidden"
     assert str(caught.value).startswith(f"{place} answered {status} (not today!!!")
     assert len(str(caught.value)) < 300
-    assert "hidden" not in str(caught.value)
+    assert "k3y" not in str(caught.value)
     assert len(receiver.requests) == requests
 
 
@@ -260,7 +260,7 @@ async def test_changes_wait_for_the_start_and_follow_the_settings(
     await webhook.configure(context)
     await webhook.deliver([change(1)])
     await webhook.stop()
-    assert [request.path for request in receiver.requests] == ["/changes?key=hidden", "/elsewhere"]
+    assert [request.path for request in receiver.requests] == ["/changes?key=k3y", "/elsewhere"]
 
 
 @pytest.mark.parametrize(

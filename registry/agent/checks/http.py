@@ -8,6 +8,7 @@ from registry.agent.checks.base import TLS_FIELDS, BoundRunner
 from registry.agent.http_clients import reason_of, send
 from registry.agent.output import OutputTail
 from registry.hooks import CheckField, CheckResult, CheckType
+from registry.urls import MASK, shown_url
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
 
@@ -28,6 +29,10 @@ class HttpRunner(BoundRunner):
     def _method(self) -> str:
         return self.definition.method or "GET"
 
+    @property
+    def _shown(self) -> str:
+        return shown_url(self.definition.http)
+
     async def run(self) -> CheckResult:
         client = await self.context.http.get(verify=not self.definition.tls_skip_verify)
         import httpx  # after `get`, which loads it in a thread
@@ -36,7 +41,7 @@ class HttpRunner(BoundRunner):
         if not _METHOD.fullmatch(self._method):
             return CheckResult(CRITICAL, f"net/http: invalid method {quote(self._method)}")
         if error := url_error(self.definition.http):
-            return CheckResult(CRITICAL, f"parse {quote(self.definition.http)}: {error}")
+            return CheckResult(CRITICAL, f"parse {quote(self._shown)}: {error}")
         if (scheme := scheme_of(self.definition.http)) not in ("http", "https"):
             reason = f"unsupported protocol scheme {quote(scheme)}"
             return CheckResult(CRITICAL, self._error_text(reason))
@@ -53,10 +58,13 @@ class HttpRunner(BoundRunner):
             response = await send(client, request, tail, follow=follow)
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as problem:
             return CheckResult(CRITICAL, self._error_text(reason_of(problem)))
+        text = tail.text()
+        if credentials := request.headers.get("authorization", "").partition(" ")[2]:
+            text = text.replace(credentials, MASK)  # some targets repeat the request
         status = f"{response.status_code} {response.reason_phrase}"
         return CheckResult(
             state_of(response.status_code),
-            f"HTTP {self._method} {self.definition.http}: {status} Output: {tail.text()}",
+            f"HTTP {self._method} {self._shown}: {status} Output: {text}",
         )
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
@@ -80,7 +88,7 @@ class HttpRunner(BoundRunner):
         return given + [(name, value) for name, value in defaults if name.lower() not in names]
 
     def _error_text(self, reason: str) -> str:
-        return f"{self._method.capitalize()} {quote(self.definition.http)}: {reason}"
+        return f"{self._method.capitalize()} {quote(self._shown)}: {reason}"
 
 
 def scheme_of(url: str) -> str:

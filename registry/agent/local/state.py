@@ -47,6 +47,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.state.topics import TopicHub, Waiter
+from registry.urls import with_shown_urls
 from registry.values.catalog import CRITICAL
 from registry.values.durations import SECOND
 from registry.values.quote import quote
@@ -71,6 +72,10 @@ _Authorize = Callable[[], None]
 
 def _allow() -> None:
     """The agent's own changes need no rights."""
+
+
+#: Enough for the user and the password of a URL.
+_URL_CHARACTERS = 1024
 
 
 class LocalState:
@@ -602,9 +607,10 @@ def _log_maintenance(change: str, service_id: str) -> None:
 
 
 def _capped(output: str, limit: int) -> str:
-    """Return the output, cut at `limit` bytes with a note if it is longer."""
-    raw = output.encode("utf-8", "replace")
-    if len(raw) <= limit:
-        return output
-    beginning = raw[:limit].decode("utf-8", "ignore")
-    return f"{beginning} ... (captured {limit} of {len(raw)} bytes)"
+    """Return the output, cut at `limit` bytes with a note if it is longer. URLs lose secrets."""
+    size = len(output.encode("utf-8", "replace"))
+    shown = with_shown_urls(output[: limit + _URL_CHARACTERS])  # a URL may span the cut
+    if size <= limit:
+        return shown
+    beginning = shown.encode("utf-8", "replace")[:limit].decode("utf-8", "ignore")
+    return f"{beginning} ... (captured {limit} of {size} bytes)"

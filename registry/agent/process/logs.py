@@ -27,6 +27,7 @@ from registry.agent.process.log_files import LogFile, is_device
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
+from registry.urls import with_shown_urls
 
 ROOT = "registry"
 
@@ -81,14 +82,16 @@ class TextFormatter(logging.Formatter):
         stamp = _format_time(record, "milliseconds")
         module = module_of(record.name)
         line = f"    {stamp} {f'[{level}]':<7} {module}: {record.getMessage()}"
-        return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
+        if record.exc_info:
+            line += f"\n{self.formatException(record.exc_info)}"
+        return with_shown_urls(line)
 
 
 class JsonFormatter(logging.Formatter):
     """One JSON object per line: four fixed keys, then the fields of the message."""
 
     def format(self, record: logging.LogRecord) -> str:
-        message, fields = split_fields(record.getMessage())
+        message, fields = split_fields(with_shown_urls(record.getMessage()))
         line = {
             "@level": _LEVEL_NAMES.get(record.levelname, record.levelname).lower(),
             "@message": message,
@@ -97,7 +100,7 @@ class JsonFormatter(logging.Formatter):
             **fields,
         }
         if record.exc_info:
-            line["stacktrace"] = self.formatException(record.exc_info)
+            line["stacktrace"] = with_shown_urls(self.formatException(record.exc_info))
         return "    " + json.dumps(line, ensure_ascii=False)
 
 

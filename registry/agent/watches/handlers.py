@@ -16,6 +16,7 @@ from registry.errors import ConfigError
 from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.tasks import import_in_thread
+from registry.urls import shown_url
 from registry.values.durations import SECOND, format_duration
 from registry.watch_views import PARAMETERS, WATCH_TYPES, watch_error
 
@@ -56,7 +57,7 @@ class HttpHandler:
 
     async def __call__(self, index: int, data: bytes) -> None:
         httpx = await import_in_thread("httpx")
-        path, timeout_ns = self._definition.http_path, self._definition.http_timeout_ns
+        path, timeout_ns = shown_url(self._definition.http_path), self._definition.http_timeout_ns
         try:
             async with asyncio.timeout(timeout_ns / SECOND):
                 await self._send(index, data)
@@ -87,7 +88,7 @@ class HttpHandler:
         )
         output = OutputTail(OUTPUT_BYTES_MAX)
         response = await send(client, request, output)
-        path, status = definition.http_path, response.status_code
+        path, status = shown_url(definition.http_path), response.status_code
         if not response.is_success:
             logger.error("watch HTTP handler failed: path=%s status=%d", path, status)
         logger.debug("watch handler output: path=%s output=%s", path, output.marked_text())

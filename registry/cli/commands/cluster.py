@@ -103,7 +103,7 @@ def join(call: Invocation) -> None:
         try:
             call.client.put(path, {"wan": "1" if call["wan"] else None})
         except RegistryError as problem:
-            print(f"Error joining address '{address}': {problem}", file=sys.stderr)
+            warn(f"Error joining address '{address}': {problem}")
         else:
             joined += 1
     if not joined:

@@ -16,6 +16,7 @@ from registry.http.api import Parameters, encode_json
 from registry.http.operations import valid_text
 from registry.http.routing import Match
 from registry.http.subjects import Subject
+from registry.urls import with_shown_urls
 from registry.values.acl import HIDDEN
 
 #: Longest text of a client in a line. Otherwise a few requests could fill the disk.
@@ -27,8 +28,6 @@ _ITEMS_MAX: Final = 320
 _SEARCHED_TOKEN_LENGTH_MIN: Final = 16
 
 _UUID: Final = re.compile(r"([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-#: A client that joins or escapes a URL wrongly moves its token into the path, or into a value.
-_MISPLACED_TOKEN: Final = re.compile(r"(?<=[?&]token=)[^&]+")
 #: The legacy API names a token by its secret.
 _SECRET_ARGUMENTS: Final = ("/v1/acl/destroy/", "/v1/acl/info/", "/v1/acl/clone/")
 #: These take an accessor, which is easily confused with the secret.
@@ -75,11 +74,11 @@ def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
     def clean(text: str) -> str:
         if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
             text = text.replace(token, HIDDEN)
-        if "=" in text:
-            text = _MISPLACED_TOKEN.sub(HIDDEN, text)
+        # A client that joins or escapes a URL wrongly moves its token into the path or a value.
+        shown = with_shown_urls(text[:TEXT_CHARACTERS_MAX], HIDDEN)
         if len(text) > TEXT_CHARACTERS_MAX:
-            text = f"{text[:TEXT_CHARACTERS_MAX]}…({len(text)} characters)"
-        return valid_text(text)
+            shown += f"…({len(text)} characters)"
+        return valid_text(shown)
 
     def clean_any(value: Any) -> Any:
         if isinstance(value, dict):

@@ -17,6 +17,7 @@ from registry.http.shapes.mesh_settings import ConnectSettings, ProxySettings, p
 from registry.http.shapes.views import View
 from registry.state.catalog.health import InstanceHealth
 from registry.state.catalog.queries import ServiceInstance
+from registry.urls import MASK, shown_url, sounds_secret, with_shown_urls
 from registry.values.api_names import spelled
 from registry.values.catalog import Check, CheckSpec, Node, Service, ServicePort, Weights
 from registry.values.durations import format_duration
@@ -212,7 +213,7 @@ def check_view(check: Check, *, null_tags: bool = False) -> CheckView:
         check.name,
         check.status,
         check.notes,
-        check.output,
+        with_shown_urls(check.output),  # any program may write to the catalog
         check.service_id,
         check.service_name,
         check.service_tags if null_tags else check.service_tags or (),
@@ -240,9 +241,19 @@ _NO_SPEC = CheckSpec()
 
 
 def definition_view(spec: CheckSpec) -> dict[str, Any]:
-    """Return the fields of a check's definition that are set."""
+    """Return the fields of a check's definition that are set, without credentials."""
     if spec == _NO_SPEC:
         return {}
+    spec = msgspec.structs.replace(
+        spec,
+        http=shown_url(spec.http),
+        grpc=shown_url(spec.grpc),
+        script_args=tuple(map(with_shown_urls, spec.script_args or ())),
+        header={
+            name: [MASK] if sounds_secret(name) else values
+            for name, values in (spec.header or {}).items()
+        },
+    )
     values = ((field, name, getattr(spec, field)) for field, name in _NAMES.items())
     return {
         name: format_duration(value) if field in _TIMES else value

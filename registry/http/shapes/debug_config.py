@@ -17,6 +17,7 @@ import msgspec
 from registry import COMPATIBLE_VERSION
 from registry.config.key_table import KEYS, Key
 from registry.config.values import AgentConfig
+from registry.urls import with_shown_urls
 from registry.values.durations import format_duration
 
 _SECRET = re.compile(
@@ -128,8 +129,12 @@ def _shown(name: str, value: Any) -> Any:
         return format_duration(value)
     if isinstance(value, dict) and any(isinstance(each, msgspec.Struct) for each in value.values()):
         return {subject: shown_config(section) for subject, section in value.items()}
+    if isinstance(value, str):
+        return with_shown_urls(value)
+    if isinstance(value, dict):
+        return {subject: _shown("", item) for subject, item in value.items()}
     if isinstance(value, tuple):
-        return list(value)
+        return [_shown("", item) for item in value]
     return str(value) if value == math.inf else value
 
 

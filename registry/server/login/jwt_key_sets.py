@@ -10,11 +10,11 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
 
 from registry.hooks import LoginRefused
 from registry.server.login.jwt_keys import IssuerKey, keys_of_jwks
 from registry.tasks import shielded
+from registry.urls import INVALID_URL, shown_url
 
 if TYPE_CHECKING:
     import httpx
@@ -70,8 +70,9 @@ class RemoteKeySet:
             self._keys = keys_of_jwks(asyncio.run(self._fetch()))
             self._fetched_s = self._clock()
         except ValueError as problem:
-            host = urlsplit(self._url).hostname  # the whole URL may contain a password
-            logger.warning("cannot fetch the JWKSURL host=%s error=%s", host, problem)
+            logger.warning(
+                "cannot fetch the JWKSURL url=%s error=%s", shown_url(self._url), problem
+            )
         finally:
             self._tried_s = self._clock()
 
@@ -87,7 +88,9 @@ class RemoteKeySet:
                 client.stream("GET", self._url, headers=headers) as answer,
             ):
                 return await _document(answer)
-        except (httpx.HTTPError, httpx.InvalidURL, OSError) as problem:
+        except httpx.InvalidURL:
+            raise ValueError(INVALID_URL) from None
+        except (httpx.HTTPError, OSError) as problem:
             raise ValueError(str(problem) or type(problem).__name__) from problem
 
 

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec import field
 
+from registry.urls import INVALID_URL
 from registry.values.durations import parse_duration
 from registry.values.quote import quote
 
@@ -80,10 +81,12 @@ def _validate_key_source(settings: JwtSettings) -> None:
         raise ValueError("'OIDCDiscoveryURL' is not supported: set 'JWKSURL' to the jwks_uri")
     if len(settings.public_keys) > KEYS_MAX:
         raise ValueError(f"'JWTValidationPubKeys' has more than {KEYS_MAX} keys")
-    url = urlsplit(settings.jwks_url)
-    if settings.jwks_url and not (
-        url.scheme in ("http", "https") and url.hostname and url.port != 0
-    ):
+    try:
+        url = urlsplit(settings.jwks_url)
+        is_usable = url.scheme in ("http", "https") and url.hostname and url.port != 0
+    except ValueError:
+        raise ValueError(f"'JWKSURL' is an {INVALID_URL}") from None
+    if settings.jwks_url and not is_usable:
         raise ValueError("'JWKSURL' must be an http:// or https:// URL")
     if settings.jwks_ca_cert and url.scheme != "https":
         raise ValueError("'JWKSCACert' needs a 'JWKSURL' with https://")

@@ -133,7 +133,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "keygen": ("", set()),
     "keyring": ("install list local-only relay-factor remove use", CLIENT_FLAGS),
     "kv delete": ("cas modify-index recurse", SERVER_FLAGS),
-    "kv export": ("secrets", SERVER_FLAGS),
+    "kv export": ("partial secrets", SERVER_FLAGS),
     "kv get": ("base64 detailed keys recurse separator", SERVER_FLAGS),
     "kv import": ("", SERVER_FLAGS),
     "kv put": ("acquire base64 cas flags modify-index release secret session", SERVER_FLAGS),
@@ -293,7 +293,7 @@ def test_an_agent_that_is_not_running(cli: RunCommand, words: list[str], tmp_pat
             id="scheme",
         ),
         pytest.param("http://", "not an address of an agent", id="no-host"),
-        pytest.param("a:70000", "Port out of range", id="port-range"),
+        pytest.param("a:70000", "check its host and port", id="port-range"),
         pytest.param("a:b", "not an address of an agent: http://a:b", id="port-text"),
         pytest.param(
             "unix:///no/such.sock", "dial unix /no/such.sock: connect: no such", id="unix"

@@ -45,7 +45,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
 
 def test_settings_are_shown_without_secrets() -> None:
     assert shown_settings(Settings()) == {
-        "url": "https://me:hidden@example.com/x?api_key=hidden&page=2",
+        "url": "https://hidden@example.com/x?api_key=hidden&page=2",
         "pin": "hidden",
         "code": "hidden",
         "spare": None,

@@ -131,7 +131,7 @@ def test_pointers_reach_nested_claims() -> None:
     [
         ({"OIDCDiscoveryURL": "https://a"}, "'OIDCDiscoveryURL' is not supported"),
         ({"JWKSURL": "file:///etc/passwd"}, "must be an http"),
-        ({"JWKSURL": "http://a:99999"}, "Port out of range"),
+        ({"JWKSURL": "http://a:99999"}, "check its host and port"),
         ({"JWKSURL": "http://a", "JWKSCACert": "x"}, "with https"),
         ({"JWKSURL": "https://a", "JWKSCACert": "x"}, "not a certificate"),
         ({"JWKSURL": "https://a", "ClockSkewLeeway": "soon"}, "error decoding config"),
