@@ -34,6 +34,7 @@ class QueryResult(msgspec.Struct, frozen=True):
     meta: ReadResult
     datacenter: str
     failovers: int = 0
+    has_failed: bool = False  # one of the other datacenters did not answer
 
 
 async def execute(agent: AgentFacade, query: ExecuteQuery, options: ReadOptions) -> QueryResult:
@@ -49,7 +50,7 @@ async def execute(agent: AgentFacade, query: ExecuteQuery, options: ReadOptions)
         return ran
     definition = execution.query
     there = RunQuery(query=definition, connect=query.connect)
-    failovers = 0
+    failovers, has_failed = 0, False
     others = await _alternatives(agent, definition.service.failover, definition.name)
     for datacenter, backend in others.items():
         failovers += 1
@@ -74,10 +75,11 @@ async def execute(agent: AgentFacade, query: ExecuteQuery, options: ReadOptions)
                 datacenter,
                 problem,
             )
+            has_failed = True
             continue
         if ran.meta.value.instances:
             break
-    return msgspec.structs.replace(ran, failovers=failovers)
+    return msgspec.structs.replace(ran, failovers=failovers, has_failed=has_failed)
 
 
 async def _alternatives(

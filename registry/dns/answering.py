@@ -23,9 +23,18 @@ from registry.agent import prepared_queries
 from registry.agent.facade import AgentFacade
 from registry.dns import messages, recursors
 from registry.dns.messages import DnsRequest, encode_error
-from registry.dns.resolver import Choose, Read, Recurse, Reply, Step, Steps, resolve
+from registry.dns.resolver import (
+    Choose,
+    Read,
+    Recurse,
+    Reply,
+    Step,
+    Steps,
+    resolve,
+    resolve_unknown,
+)
 from registry.dns.rules import Rules
-from registry.errors import ConfigError, NoPath, RegistryError
+from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
 from registry.membership.addresses import format_address
 from registry.state.base import ReadOptions
@@ -116,8 +125,15 @@ class Answerer:
             return messages.encode_reply(request, reply, rules)
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
         forwarded = await recursors.forward(request.message, rules, over_tcp=request.over_tcp)
+        is_denied = forwarded and forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
+        if is_denied or not rules.recursors:
+            steps = resolve_unknown(question, rules, int(time.time()))
+            if (reply := await self._run_steps(steps, rules)) is not None:
+                return messages.encode_reply(request, reply, rules)
         if forwarded is None:
             return encode_error(request, Rcode.SERVFAIL, rules)
+        if is_denied and any(domain.is_subdomain(question.name) for domain in rules.domains):
+            forwarded.set_rcode(Rcode.NOERROR)  # our domain is below this name
         forwarded.flags |= dns.flags.RA
         return forwarded.to_wire(want_shuffle=False)
 
@@ -128,6 +144,10 @@ class Answerer:
                 try:
                     result = await self._perform(step, rules)
                 except NoPath as problem:
+                    if getattr(step, "datacenter", "") == self.agent.config.primary_datacenter:
+                        raise Unavailable(
+                            "no server of the primary datacenter is known"
+                        ) from problem
                     step = steps.throw(problem)
                 else:
                     step = steps.send(result)

@@ -11,7 +11,7 @@ are case-insensitive and may contain any character: clients also look up names s
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 import dns.exception
@@ -25,6 +25,7 @@ _ARPA = dns.name.from_text("arpa.")
 
 class LookupKind(Enum):
     ZONE = "zone"  # the domain itself
+    BRANCH = "branch"  # only a part of other names, such as `service.dc1`
     NODE = "node"
     SERVICE = "service"
     CONNECT = "connect"
@@ -33,7 +34,7 @@ class LookupKind(Enum):
     ADDRESS = "addr"
 
 
-_KINDS = {kind.value: kind for kind in LookupKind if kind is not LookupKind.ZONE}
+_KINDS = {kind.value: kind for kind in LookupKind if kind.value not in ("zone", "branch")}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,7 @@ class Lookup:
     tag: str = ""
     datacenter: str = ""
     port: str = ""  # name of a port; "" for the default port
+    is_srv_only: bool = False  # `_SERVICE._TAG` without `service` has no other records
 
 
 def domain_name(text: str) -> Name:
@@ -77,16 +79,20 @@ def parse(name: Name, zone: Name, rdtype: int) -> Lookup | None:
         kind = _KINDS.get(labels[at].lower())
         if kind is not None:
             return _lookup(kind, labels[:at], labels[at + 1 :])
-        if rdtype == RdataType.SRV and labels[at].startswith("_"):
-            return _lookup(LookupKind.SERVICE, labels[: at + 1], labels[at + 1 :])
-    return None
+    for at in range(count - 1, -1, -1):
+        if labels[at].startswith("_"):
+            found = _lookup(LookupKind.SERVICE, labels[: at + 1], labels[at + 1 :])
+            return found and replace(found, is_srv_only=rdtype != RdataType.SRV)
+    return Lookup(LookupKind.BRANCH, datacenter=labels[0].lower()) if count == 1 else None
 
 
 def _lookup(kind: LookupKind, before: list[str], after: list[str]) -> Lookup | None:
     """`before` and `after` are the labels on both sides of the keyword."""
-    if not before or len(after) > 1:
+    if len(after) > 1:
         return None
     datacenter = after[0].lower() if after else ""
+    if not before:
+        return Lookup(LookupKind.BRANCH, datacenter=datacenter)
     if kind is LookupKind.SERVICE:
         return _service(before, datacenter)
     if kind in (LookupKind.NODE, LookupKind.QUERY):
@@ -107,6 +113,11 @@ def _service(before: list[str], datacenter: str) -> Lookup:
     else:
         name, tag = before[-1], ".".join(before[:-1])
     return Lookup(LookupKind.SERVICE, name, tag, datacenter)
+
+
+def reverse_zone_of(name: Name) -> Name | None:
+    """Return `in-addr.arpa` or `ip6.arpa` if the name is in it, else None."""
+    return zone_of(name, (dns.reversename.ipv4_reverse_domain, dns.reversename.ipv6_reverse_domain))
 
 
 def reversed_address(name: Name) -> str | None:

@@ -18,8 +18,10 @@ from dns.message import Message, QueryMessage
 from dns.name import Name
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
+from dns.rrset import RRset
 
-from registry.dns.records import Record
+from registry.dns.records import AnswerRecord, Record
+from registry.dns.resolver import Reply
 from registry.dns.rules import Rules
 
 logger = logging.getLogger("registry.dns")
@@ -62,18 +64,23 @@ async def forward(request: Message, rules: Rules, *, over_tcp: bool) -> Message 
     return answer
 
 
-async def resolve_alias(name: Name, rdtype: int, rules: Rules) -> list[Record]:
-    """Return the addresses and aliases of a name, or [] if no recursor answers."""
+async def resolve_alias(name: Name, rdtype: int, rules: Rules) -> Reply:
+    """Return the addresses and aliases of a name, or its denial. Empty if no recursor answers."""
     wanted = RdataType.make(rdtype)
     query = dns.message.make_query(name, wanted, use_edns=0, payload=_PAYLOAD)
     answer = await _first_answer(query, rules, _over_either)
     if answer is None:
-        return []
+        return Reply()
+    found = [AnswerRecord(each) for each in _records(answer.answer, _ALIAS_TYPES)]
+    return Reply(found, _records(answer.authority, (RdataType.SOA,)), rcode=answer.rcode())
+
+
+def _records(section: list[RRset], types: tuple[RdataType, ...]) -> list[Record]:
     return [
         Record(each.name.labels, each.ttl, each.rdtype, data.to_wire() or b"")
-        for each in answer.answer
+        for each in section
         for data in each
-        if each.rdtype in _ALIAS_TYPES
+        if each.rdtype in types
     ]
 
 

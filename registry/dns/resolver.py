@@ -32,11 +32,19 @@ from dns.rdatatype import RdataType
 
 from registry.agent.prepared_queries import QueryResult
 from registry.dns import records
-from registry.dns.names import Lookup, LookupKind, domain_name, parse, reversed_address, zone_of
+from registry.dns.names import (
+    Lookup,
+    LookupKind,
+    domain_name,
+    parse,
+    reverse_zone_of,
+    reversed_address,
+    zone_of,
+)
 from registry.dns.records import AnswerRecord, InstanceAddress, NameLabels, Record
 from registry.dns.rules import Rules, ttl_seconds
-from registry.errors import NoPath
-from registry.state.base import Query
+from registry.errors import NoPath, Rejected, Unavailable
+from registry.state.base import Query, Refused
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.queries import (
     AddressOwners,
@@ -45,6 +53,7 @@ from registry.state.catalog.queries import (
     NodeServicesResult,
 )
 from registry.state.mesh.entries import IngressHealth
+from registry.state.names_below import HasNamesBelow
 from registry.state.prepared import ExecuteQuery, Execution
 from registry.values.catalog import SERVERS_SERVICE_ID, Node
 from registry.values.durations import parse_duration
@@ -99,7 +108,7 @@ class RunPreparedQuery:
 
 @dataclass(frozen=True, slots=True)
 class Recurse:
-    """Step: look up a name with a recursor. Result: `list[Record]`, empty on failure."""
+    """Step: look up a name with a recursor. Result: `Reply`, empty on failure."""
 
     name: Name
     rdtype: int
@@ -151,6 +160,18 @@ def resolve(
     return (yield from _Search(question, zone, rules, chance, now_s).reply())
 
 
+def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
+    """Return NODATA for a reverse name that recursors do not know, if it leads to our addresses."""
+    zone = reverse_zone_of(question.name)
+    if zone is None or (question.rdtype == RdataType.PTR and reversed_address(question.name)):
+        return None
+    name = question.name.to_text(omit_final_dot=True).lower()
+    if not (yield Read(HasNamesBelow(kind="address", name=name))):
+        return None
+    soa = records.soa_record(rules.domains[0].labels, rules.soa, now_s)
+    return Reply(authority=[replace(soa, owner=zone.labels)])
+
+
 def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | None]:
     owners: AddressOwners = yield Read(FindAddress(address=address))
     named = [(each, "node") for each in owners.nodes]
@@ -178,6 +199,8 @@ class _Search:
         self.soa = records.soa_record(self.zone.labels, self.rules.soa, self.now_s)
         #: The datacenter and the TTL of the records. A lookup may change both.
         self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
+        #: The reply about the target of the alias that this name is, if it is one.
+        self.target: Reply | None = None
 
     @property
     def is_wan(self) -> bool:
@@ -185,6 +208,13 @@ class _Search:
         return self.rules.translate_wan and self.datacenter != self.rules.datacenter
 
     def reply(self) -> Steps[Reply]:
+        """The end of a chain of aliases decides the code and the SOA record (RFC 6604, 2308)."""
+        reply = yield from self._own_reply()
+        if self.target is not None and self.rdtype in (RdataType.A, RdataType.AAAA):
+            return replace(reply, rcode=self.target.rcode, authority=self.target.authority)
+        return reply
+
+    def _own_reply(self) -> Steps[Reply]:
         if self.rdtype in _TRANSFERS:
             return Reply(rcode=Rcode.NOTIMP)
         lookup = parse(self.question.name, self.zone, self.rdtype)
@@ -195,6 +225,10 @@ class _Search:
             match lookup.kind:
                 case LookupKind.ADDRESS:
                     return self._address(lookup.name)
+                case LookupKind.BRANCH:
+                    if self.datacenter != self.rules.datacenter:  # raises if it does not exist
+                        yield Read(NodeServices(node=""), self.datacenter)
+                    return self._no_data()
                 case LookupKind.ZONE:
                     return (yield from self._zone())
                 case LookupKind.NODE:
@@ -206,7 +240,14 @@ class _Search:
         except NoPath:
             return self._no_such_name()  # the datacenter does not exist
 
-    def _no_such_name(self) -> Reply:
+    def _no_data(self) -> Reply:
+        return Reply(authority=[self.soa])
+
+    def _no_such_name(self, *, has_names_below: bool = False) -> Reply:
+        """NXDOMAIN also denies all names below this one (RFC 8020), so those make it NODATA."""
+        name = self.question.name
+        if has_names_below or any(domain.is_subdomain(name) for domain in self.rules.domains):
+            return self._no_data()
         return Reply(authority=[self.soa], rcode=Rcode.NXDOMAIN)
 
     # Forms of names
@@ -233,9 +274,10 @@ class _Search:
         query = NodeServices(node=lookup.name)
         found: NodeServicesResult | None = yield Read(query, lookup.datacenter)
         if found is None:
-            return self._no_such_name()
+            below = yield Read(HasNamesBelow(kind="node", name=lookup.name), lookup.datacenter)
+            return self._no_such_name(has_names_below=below)
         if self.rdtype not in _NODE_TYPES:
-            return Reply()
+            return self._no_data()
         meta = records.meta_records(self.owner, self.ttl, found.node.meta)
         if self.rdtype == RdataType.TXT:
             return self._with(meta, [])
@@ -264,9 +306,25 @@ class _Search:
         healthy = [each for each in found if not records.is_critical(each)]
         if lookup.port:
             healthy = [each for each in healthy if records.port_named(each, lookup.port)]
+        if not healthy:
+            return self._no_such_name(has_names_below=(yield from self._has_names_below(lookup)))
+        if lookup.is_srv_only:
+            return self._no_data()
         self.chance.shuffle(healthy)
         self.ttl = self.rules.service_ttl(lookup.name)
         return (yield from self._instances(healthy, lookup.port))
+
+    def _has_names_below(self, lookup: Lookup) -> Steps[bool]:
+        """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
+        ending = f"{lookup.port}.port" if lookup.port else lookup.tag
+        if not ending:
+            return lookup.name.startswith("_")  # any tag: finding it would need the whole catalog
+        query = ServiceHealth(name=lookup.name, passing_only=self.rules.only_passing)
+        found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
+        services = [each.service for each in found if not records.is_critical(each)]
+        names = [tag for each in services for tag in each.tags or ()]
+        names += [f"{port.name}.port" for each in services for port in each.ports or ()]
+        return any(name.lower().endswith(f".{ending.lower()}") for name in names)
 
     def _query(self, lookup: Lookup) -> Steps[Reply]:
         query = ExecuteQuery(name=lookup.name, agent_node=self.rules.node_name)
@@ -278,8 +336,13 @@ class _Search:
                 nearer = ExecuteQuery(name=lookup.name, agent_node=owners.nodes[0])
                 ran = yield RunPreparedQuery(nearer, lookup.datacenter)
         found = ran.meta.value
-        if not isinstance(found, Execution):  # the query does not exist or cannot be run
-            return self._no_such_name()
+        if isinstance(found, Refused):
+            raise Rejected(found.reason)
+        if found is None or not found.instances:
+            if ran.has_failed:
+                raise Unavailable("a failover datacenter of the query does not answer")
+            below = yield Read(HasNamesBelow(kind="query", name=lookup.name), lookup.datacenter)
+            return self._no_such_name(has_names_below=below)
         instances, definition = list(found.instances), found.query
         if ran.failovers or not definition.service.near:
             self.chance.shuffle(instances)
@@ -292,14 +355,12 @@ class _Search:
 
     def _address(self, digits: str) -> Reply:
         rdtype = {8: RdataType.A, 32: RdataType.AAAA}.get(len(digits))
-        if rdtype is None:
-            return Reply()
-        if not all(digit in string.hexdigits for digit in digits):
+        if rdtype is None or not all(digit in string.hexdigits for digit in digits):
             return self._no_such_name()
         record = Record(self.owner, self.ttl, rdtype, bytes.fromhex(digits))
         if self.rdtype in (rdtype, RdataType.ANY):
             return Reply([AnswerRecord(record)])
-        return Reply(additional=[record])
+        return Reply(authority=[self.soa], additional=[record])
 
     # Instances
 
@@ -308,12 +369,10 @@ class _Search:
         if self.rules.filtering and found:
             places = [records.place_of(each, wan=self.is_wan, port_name=port) for each in found]
             found = yield Choose(self.question, self.datacenter, found, places)
-        if not found:
-            return self._no_such_name()
         answers = []
         if self.rdtype == RdataType.SRV:
             answers = yield from self._srv(found, port)
-        elif self.rdtype in _NODE_TYPES:
+        elif self.rdtype in _NODE_TYPES and self.rdtype != RdataType.TXT:
             answers = yield from self._addresses(found)
         return Reply(answers, are_instances=True) if answers else Reply(authority=[self.soa])
 
@@ -347,7 +406,7 @@ class _Search:
             if record in answers:
                 continue
             address = records.address_record(target, self.ttl, place.address)
-            about = [address] if address else (yield from self._resolve_target(target, RdataType.A))
+            about = [address] if address else (yield from self._follow(target, RdataType.A))
             if self.rules.meta_txt and node_name:
                 about = about + records.meta_records(node_name, self.ttl, each.node.meta)
             answers[record] = AnswerRecord(record, tuple(about))
@@ -378,21 +437,22 @@ class _Search:
         if self.rdtype == RdataType.CNAME:
             return [alias]
         wanted = RdataType.AAAA if self.rdtype == RdataType.AAAA else RdataType.A
-        found = yield from self._resolve_target(target, wanted)
+        found = yield from self._follow(target, wanted)
         return [alias, *found]
 
-    def _resolve_target(self, target: NameLabels, rdtype: int) -> Steps[list[Record]]:
+    def _follow(self, target: NameLabels, rdtype: int) -> Steps[list[Record]]:
         """Look up the target of an alias, in the catalog or with a recursor."""
         name = Name(target)
         zone = zone_of(name, self.rules.domains)
-        found: list[Record] = []
+        reply = Reply()
         if zone is None:
-            found = yield Recurse(name, rdtype)
+            reply = yield Recurse(name, rdtype)
         elif self.depth < ALIAS_DEPTH_MAX:
             question = replace(self.question, name=name, rdtype=rdtype)
             search = replace(self, question=question, zone=zone, depth=self.depth + 1)
             reply = yield from search.reply()
-            found = [each.record for each in reply.answers]
+        self.target = reply
+        found = [each.record for each in reply.answers]
         return found if self.question.has_edns else found[:ALIAS_RECORDS_MAX]
 
 

@@ -22,7 +22,7 @@ from dns.rdatatype import RdataType
 
 from registry.agent.prepared_queries import QueryResult
 from registry.config.values import AgentConfig, DnsConfig
-from registry.dns.records import Record
+from registry.dns.records import AnswerRecord, Record
 from registry.dns.resolver import (
     Choose,
     Question,
@@ -81,7 +81,7 @@ class DnsCore:
 
     def _done(self, step: Step) -> Any:
         if isinstance(step, Recurse):
-            return self.known.get(step.name.to_text(), [])
+            return Reply(list(map(AnswerRecord, self.known.get(step.name.to_text(), []))))
         if isinstance(step, Choose):
             return self._choose(step)
         if step.datacenter not in ("", "dc1") and step.datacenter not in self.elsewhere:

@@ -58,14 +58,9 @@ def test_forms_of_names(name: str, lookup: Lookup) -> None:
 @pytest.mark.parametrize(
     "name",
     [
-        "web.consul",
-        "service.consul",
-        "node.dc1.consul",
         "web.service.dc1.more.consul",
         "a.b.addr.consul",
         "v1.web.connect.consul",
-        "web._tcp.consul",
-        "_web._tcp.consul",
     ],
 )
 def test_unknown_name_forms(name: str) -> None:

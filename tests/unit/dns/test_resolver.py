@@ -80,7 +80,7 @@ TXT = 'n1.node.consul. 0 TXT "rack=r1"'
         ("red.web.service.consul", "A", ["NXDOMAIN"], []),
         ("six.service.consul", "A", [], []),
         ("six.service.consul", "ANY", ["six.service.consul. 0 AAAA 2001:db8::3"], []),
-        ("six.service.consul", "TXT", ["six.service.consul. 0 AAAA 2001:db8::3"], []),
+        ("six.service.consul", "TXT", [], []),
         ("six.service.consul", "MX", [], []),
         ("none.service.consul", "A", ["NXDOMAIN"], []),
         ("own.service.consul", "A", ["own.service.consul. 0 A 10.9.9.9"], []),
@@ -100,7 +100,7 @@ TXT = 'n1.node.consul. 0 TXT "rack=r1"'
             ["20010db8000000000000000000000001.addr.consul. 0 AAAA 2001:db8::1"],
             [],
         ),
-        ("0a0000.addr.consul", "A", [], []),
+        ("0a0000.addr.consul", "A", ["NXDOMAIN"], []),
         ("0a00000g.addr.consul", "A", ["NXDOMAIN"], []),
         ("none.query.consul", "A", ["NXDOMAIN"], []),
         ("web.connect.consul", "A", ["NXDOMAIN"], []),
@@ -121,7 +121,7 @@ def test_answers(
         ("none.node.consul", "A", True),
         ("six.service.consul", "A", True),
         ("six.service.consul", "MX", True),
-        ("n1.node.consul", "MX", False),
+        ("n1.node.consul", "MX", True),
         ("n3.node.consul", "A", True),
         ("n1.node.consul", "A", False),
         ("consul", "A", True),
@@ -509,7 +509,7 @@ def test_plugins_filter_instances(core: DnsCore) -> None:
     assert core.answer(name) == usual[1:]
     assert len(core.answer(name, "SRV")) == 1
     core.chosen = []
-    assert core.answer(name) == ["NXDOMAIN"]
+    assert core.answer(name) == []
 
 
 def test_read_errors_are_raised(replica: Replica) -> None:

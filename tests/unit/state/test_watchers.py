@@ -56,6 +56,7 @@ from registry.state.mesh.entries import (
     IngressHealth,
     ListConfigEntries,
 )
+from registry.state.names_below import HasNamesBelow
 from registry.state.operator import GetAutopilot
 from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery
 from registry.state.recent import ChangedAfter, LastChanges
@@ -177,7 +178,15 @@ ACL_QUERIES = (
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
 #: Transactions do not block. The other queries are about past events, not the current state.
-NEVER_BLOCKING = {TxnRead, ChangedAfter, LastChanges, ChangeTimes, FlappingChecks, LockWaits}
+NEVER_BLOCKING = {
+    HasNamesBelow,
+    TxnRead,
+    ChangedAfter,
+    LastChanges,
+    ChangeTimes,
+    FlappingChecks,
+    LockWaits,
+}
 #: Queries without an index. They do not block.
 WITHOUT_INDEX = {ExplainQuery, ExecuteQuery, RunQuery}
 #: The start of the tags of commands that replace the whole state, which wakes all waiters.

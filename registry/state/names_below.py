@@ -1,0 +1,61 @@
+"""Queries that tell DNS whether a name without records has other names below it (RFC 8020)."""
+
+from __future__ import annotations
+
+import ipaddress
+
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import any_token, unfiltered
+from registry.state.access.catalog import may_read_node, may_read_service
+from registry.state.base import Query, max_index
+from registry.state.catalog.records import NODES, SERVICES, fold
+from registry.state.prepared import QUERIES
+from registry.storage.store import Reader
+
+
+class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
+    """Whether the name of a "node" or "query" ends with `.name`, or an "address" is in a network.
+
+    A template counts if it expects dots, because its names cannot be listed. The query scans a
+    table, but only negative answers need it.
+    """
+
+    kind: str
+    name: str
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, bool]:
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, bool]:
+        ending = f".{fold(self.name)}"
+        if self.kind == "node":
+            nodes = (each for each in NODES.scan(reader) if fold(each.node).endswith(ending))
+            found = any(may_read_node(rights, each) for each in nodes)
+        elif self.kind == "query":
+            found = any(
+                fold(each.name).endswith(ending)
+                or (each.template.type and ("." in each.name or "\\." in each.template.regexp))
+                for each in QUERIES.scan(reader)
+            )
+        else:
+            found = any(
+                self._holds(each.address) and may_read_node(rights, each)
+                for each in NODES.scan(reader)
+            ) or any(
+                self._holds(each.address)
+                and may_read_service(rights, each)
+                and may_read_node(rights, each)
+                for each in SERVICES.scan(reader)
+            )
+        return max_index(reader, "nodes", "services"), found
+
+    def _holds(self, address: str) -> bool:
+        """Whether the reverse name of the address is `name`, or below it."""
+        try:
+            pointer = ipaddress.ip_address(address).reverse_pointer
+        except ValueError:
+            return False
+        return f".{pointer}".endswith(f".{self.name}")
