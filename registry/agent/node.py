@@ -17,6 +17,7 @@ import json
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol, TextIO
@@ -185,7 +186,7 @@ class AgentNode:
 
     def _role(self) -> AgentRole:
         if self._store is None:
-            return ClientRole(self.config, self._metrics)
+            return ClientRole(self.config, self._metrics, self.data_dir)
         role = ServerRole(
             self.config,
             self.node_id,
@@ -203,7 +204,7 @@ class AgentNode:
         has_wan = config.server and config.ports.serf_wan > 0
         arguments = (config, self.node_id, self.data_dir, self._metrics)
         return Pools(
-            lan_settings(*arguments),
+            replace(lan_settings(*arguments), known_servers=role.known_servers()),
             wan_settings(*arguments) if has_wan else None,
             datacenter=config.datacenter,
             on_member=role.member_changed,

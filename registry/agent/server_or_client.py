@@ -10,13 +10,14 @@ import asyncio
 import logging
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade, Backend, Datacenters
+from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pool_settings import announced_level
 from registry.agent.gossip.pools import Pools
@@ -45,10 +46,13 @@ from registry.server.recovery import recover_from_file
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
 from registry.server.skipping import log_failure, read_skipped
+from registry.state import cluster
 from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine
+from registry.state.topics import ALL, Topic
 from registry.storage.birth import born_at
 from registry.storage.store import CachingStore, Store
+from registry.tasks import task_group
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus
 
@@ -80,6 +84,10 @@ class AgentRole:
     backend: Backend
     datacenters: Datacenters
     security: RpcSecurity
+
+    def known_servers(self) -> Mapping[str, str]:
+        """See `PoolSettings.known_servers`."""
+        return {}
 
     async def run(self) -> None:
         """Serve until cancelled. Raises errors after which the process must end."""
@@ -131,7 +139,8 @@ class ClientRole(AgentRole):
 
     backend: ClientBackend
 
-    def __init__(self, config: AgentConfig, metrics: Metrics) -> None:
+    def __init__(self, config: AgentConfig, metrics: Metrics, data_dir: Path | None = None) -> None:
+        self._cluster = ClusterFile(config.node_name, data_dir)
         self._datacenter = config.datacenter
         self._pools: Pools | None = None
         self._is_update_due = False
@@ -139,27 +148,45 @@ class ClientRole(AgentRole):
         self.security = RpcSecurity(security_rules(config))
         from registry.agent.client_backend import ClientBackend  # late: no server needs it
 
+        self._connections = Pool(
+            Hello(datacenter=config.datacenter, node=config.node_name),
+            RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
+        )
+        self._connections.cluster = self._cluster.id
+        self._connections.on_other_cluster = self._check_server
         self.backend = self.datacenters = ClientBackend(
-            Pool(
-                Hello(datacenter=config.datacenter, node=config.node_name),
-                RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
-            ),
+            self._connections,
             hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
             rate=config.limits.rpc_rate,
             burst=config.limits.rpc_max_burst,
             count=metrics.count,
         )
 
+    def known_servers(self) -> Mapping[str, str]:
+        return self._cluster.servers
+
     async def run(self) -> None:
-        await self.backend.run()
+        async with task_group() as group:
+            group.create_task(self._cluster.run())
+            await self.backend.run()
 
     def use_pools(self, pools: Pools) -> None:
         super().use_pools(pools)
         self._pools = pools
         pools.ask_server_for_keys = self.backend.ask
+        pools.enter_cluster(self._cluster.id)
         self._update()
 
+    def _check_server(self, address: str) -> None:
+        """A server has refused this agent. Gossip alone may need minutes to notice the change."""
+        if self._pools is not None:
+            for member in self._pools.members():
+                if (server := server_of(member)) and server.rpc_address == address:
+                    self._pools.lan.reconnect(member)
+
     def member_changed(self, member: Member) -> None:
+        self._cluster.member_changed(member)
+        self._connections.cluster = self._cluster.id
         server = server_of(member)
         if server is None:
             return
@@ -244,6 +271,15 @@ class ServerRole(AgentRole):
 
     def use_pools(self, pools: Pools) -> None:
         super().use_pools(pools)
+
+        def enter_cluster(topics: frozenset[Topic]) -> None:
+            if cluster.TOPIC in topics or ALL in topics:
+                identity = cluster.cluster_identity(self.server.machine.reader)
+                self.server.network.enter_cluster(identity.id)
+                pools.enter_cluster(identity.id, identity.restored_from)
+
+        enter_cluster(frozenset({ALL}))
+        self.server.machine.topics.listen(enter_cluster)
         self.server.attach(pools, pools.wan)
         self.server.on_fire = lambda name, payload: pools.lan.user_event(PREFIX + name, payload)
         self.server.on_keys = pools.change_keys
@@ -398,6 +434,7 @@ def _make_server(
         node_meta=node.node_meta or {},
         feature_level=announced_level(config),
     )
+    network.enter_cluster(cluster.cluster_identity(machine.reader).id)
     network.bind()
     settings = ServerSettings(
         facts,

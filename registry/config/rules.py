@@ -85,6 +85,8 @@ def _names(config: AgentConfig) -> _Errors:
     for key, name in _values(config, "datacenter", "primary_datacenter"):
         if re.fullmatch(r"[a-z0-9_-]+", name) is None:
             yield key, f"{key} cannot be {name!r}. Please use only [a-z0-9-_]."
+        elif len(name) > 128:  # all gossip tags of an agent must fit into 512 bytes
+            yield key, f"{key} cannot be longer than 128 characters"
     if config.node_id and not _parses(uuid.UUID, config.node_id):
         yield "node_id", f"node_id: {config.node_id!r} is not a UUID"
     if reason := metadata_error(config.node_meta):

@@ -22,6 +22,11 @@ _LEVEL_TAG = "ft_commands"
 #: Present while the catalog may show failed checks of the agent as healthy.
 OUTDATED_TAG = "outdated"
 
+#: The id of the agent's cluster, and on a server that of the cluster whose snapshot it restored.
+_CLUSTER_TAG, _FORMER_CLUSTER_TAG = "cluster", "cluster_from"
+
+_CLUSTER_ID = re.compile(r"[0-9a-f-]{36}")
+
 #: Agents of this version or later have a node id that no other agent has.
 UNIQUE_IDS_SINCE = (0, 8, 5)
 
@@ -133,6 +138,31 @@ def read_server(tags: Mapping[str, str]) -> ServerTags | None:
 
 def is_client(tags: Mapping[str, str]) -> bool:
     return tags.get("role") == CLIENT_ROLE
+
+
+def is_server(tags: Mapping[str, str]) -> bool:
+    return tags.get("role") == SERVER_ROLE
+
+
+def is_cluster_id(text: str) -> bool:
+    return _CLUSTER_ID.fullmatch(text) is not None
+
+
+def cluster_of(tags: Mapping[str, str]) -> str:
+    """Return the id of the member's cluster, or "" if it names no valid one."""
+    cluster = tags.get(_CLUSTER_TAG, "")
+    return cluster if is_cluster_id(cluster) else ""
+
+
+def former_cluster_of(tags: Mapping[str, str]) -> str:
+    return tags.get(_FORMER_CLUSTER_TAG, "")
+
+
+def with_cluster(tags: Mapping[str, str], cluster: str, former: str = "") -> dict[str, str]:
+    """Return the tags with these cluster ids, sorted by name. An empty id has no tag."""
+    ids = {_CLUSTER_TAG: cluster, _FORMER_CLUSTER_TAG: former}
+    merged = sorted({**tags, **ids}.items())
+    return {name: value for name, value in merged if value or name not in ids}
 
 
 def build_of(tags: Mapping[str, str]) -> tuple[int, int, int]:

@@ -101,6 +101,13 @@ class Delegate(Protocol):
         """Return why a push/pull with Join that has these nodes must be refused, or None."""
         ...
 
+    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
+        """Return why a push/pull with these nodes is from another cluster, or None.
+
+        Without Join, `nodes` are only this node and those with a meta that is new here.
+        """
+        ...
+
     def alive_error(self, node: SwimNode) -> str | None:
         """Return why an alive message, including our own, must be ignored, or None."""
         ...

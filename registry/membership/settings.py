@@ -44,6 +44,9 @@ class PoolSettings:
     swim: SwimConfig = field(default_factory=SwimConfig)
     serf: SerfConfig = field(default_factory=SerfConfig)
     rules: MergeRules | None = None  # None accepts every member
+    #: For a client agent: the gossip address of each server of its cluster, also from earlier
+    #: runs, by name. The agent keeps it current.
+    known_servers: Mapping[str, str] = field(default_factory=dict)
     #: Encryption keys, primary first. A keyring file takes precedence. Without keys there is no
     #: encryption.
     keys: tuple[bytes, ...] = ()

@@ -14,11 +14,12 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+
+from msgspec.structs import replace
 
 from registry.errors import NoLeader, RegistryError, Unreachable
 from registry.rpc.backoff import MAX_S, Backoff
-from registry.rpc.connection import Connection, HandshakeFailed, NoGreeting, dial
+from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
 from registry.tasks import shielded
@@ -32,6 +33,8 @@ SHORT_LIFE_S = 0.2
 #: How many connections in a row the peer must close without a Hello until we assume that it speaks
 #: another protocol. A busy or stopping peer may do that too, but not so often in a row.
 MISSING_HELLOS_MAX = 3
+
+_OTHER_CLUSTER = "is part of another cluster"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,12 +84,18 @@ class Pool:
         """`clock` returns seconds for the backoff; the default is the event loop's clock."""
         self._settings = settings = settings or RpcPoolSettings()
         self._random = rng or random.Random()
-        self._dial_peer = dial_peer or partial(
-            dial,
-            hello=hello,
-            limits=settings.limits,
-            timeout_s=settings.connect_timeout_s,
-            security=settings.security,
+        #: The id of this agent's cluster. Servers of other clusters refuse new connections.
+        self.cluster = ""
+        #: Called with the address of a server that has refused for that reason.
+        self.on_other_cluster: Callable[[str], None] = lambda address: None
+        self._dial_peer = dial_peer or (
+            lambda address: dial(
+                address,
+                replace(hello, cluster=self.cluster),
+                limits=settings.limits,
+                timeout_s=settings.connect_timeout_s,
+                security=settings.security,
+            )
         )
         self._clock = clock or (lambda: asyncio.get_running_loop().time())
         self._peers: dict[str, _Peer] = {}
@@ -234,6 +243,8 @@ class Pool:
         except RegistryError as problem:
             self._count_missing_hellos(peer, problem)
             self._report_handshake(peer, problem)
+            if isinstance(problem, Declined) and _OTHER_CLUSTER in str(problem):
+                self.on_other_cluster(address)
             pause = peer.backoff.failed(self._clock())
             logger.debug(
                 "peer is not reached: peer=%s error=%s pause=%.3f", address, problem, pause
@@ -272,4 +283,9 @@ def hello_error(ours: Hello, theirs: Hello) -> str:
     """Return why a peer with the Hello `theirs` is refused, or "" if it is accepted."""
     if ours.datacenter.casefold() != theirs.datacenter.casefold():
         return f"this is datacenter {ours.datacenter!r}, not {theirs.datacenter!r}"
+    if ours.cluster and theirs.cluster not in ("", ours.cluster):
+        return (
+            f"agent {theirs.node!r:.130} {_OTHER_CLUSTER}: its id is {theirs.cluster!r:.40}, "
+            f"but server {ours.node!r} has {ours.cluster!r}"
+        )
     return ""

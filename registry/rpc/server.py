@@ -174,6 +174,11 @@ class RpcServer:
         for session in list(self._sessions):
             session.say_goodbye(reason)
 
+    def admit_again(self) -> None:
+        """End the connections of callers that `admit` refuses by now."""
+        for session in list(self._sessions):
+            session.admit_again()
+
     async def drain(self, limit_s: float = DRAIN_S) -> None:
         """Wait until all open requests are answered, but not longer than `limit_s`."""
         answering = [task for session in self._sessions for task in session.answering.values()]
@@ -428,6 +433,10 @@ class _Session(asyncio.Protocol):
             caller.is_identified = True
             self._welcome(caller)
             self._flush()
+
+    def admit_again(self) -> None:
+        if self._caller is not None and (reason := self._server.admit(self._caller.hello)):
+            self._refuse(reason)
 
     def _refuse(self, reason: str) -> None:
         self.say_goodbye(reason)

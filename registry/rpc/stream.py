@@ -63,6 +63,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     version: int = VERSION
     meant: str = ""
     nonce: str = ""
+    #: The id of the dialler's cluster; "" if it has none, or calls another datacenter.
+    cluster: str = ""
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=2):

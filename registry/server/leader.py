@@ -21,6 +21,7 @@ from registry.server.reconcile import Reconciler
 from registry.server.restores import drop_abandoned
 from registry.server.rpc.confirmation import Confirmation
 from registry.state.base import FEATURE_LEVEL, Command, Refused
+from registry.state.cluster import IDENTITY_LEVEL, CreateIdentity, cluster_identity
 from registry.state.kv import (
     RELEASED_MAX,
     RELEASES_TOPIC,
@@ -158,6 +159,7 @@ class LeaderDuties:
     async def _lead(self) -> None:
         self.autopilot.begin()
         await self._server.driver.barrier()
+        await self._raise_level()  # first: without an identity, the pool may have foreign members
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_timers())
             group.create_task(self.timers.run())
@@ -197,11 +199,18 @@ class LeaderDuties:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _raise_level(self) -> None:
-        """Raise the feature level of the state to the highest one that all servers announce."""
+        """Raise the feature level of the state to the highest one that all servers announce.
+
+        Also creates the cluster's identity, as soon as the level allows it.
+        """
         for level in range(FEATURE_LEVEL, 1, -1):
             if not has_level(self._machine.reader, level):
                 with suppress(ServerTooOld):
                     await self._server.propose(RaiseLevel(to=level))
+        reader = self._machine.reader
+        if has_level(reader, IDENTITY_LEVEL) and not cluster_identity(reader).id:
+            with suppress(ServerTooOld):
+                await self._server.propose(CreateIdentity())
 
     async def _reap(self) -> None:
         """Delete tombstones and lock delays when they expire. Sleeps while there are none."""

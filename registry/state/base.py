@@ -105,7 +105,7 @@ def max_index(reader: Reader, *names: str) -> int:
 
 
 #: The set of commands that this version knows. Each release with new commands raises it by one.
-FEATURE_LEVEL: Final = 5
+FEATURE_LEVEL: Final = 6
 
 #: From this level on, a server knows log engines and migrations.
 SEGMENTS_LEVEL: Final = 5

@@ -8,6 +8,7 @@ the state with a command. The function checks the level.
     2   a session that ends with many locks releases them in pieces (`kv.release_keys`);
         the size of reads in transactions that write is limited (`txn`)
     3   the times of changes are recorded (`times`); agents receive orders (`orders`)
+    6   the cluster has an identity (`cluster`)
 """
 
 from __future__ import annotations

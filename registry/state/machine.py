@@ -21,6 +21,7 @@ from registry.errors import CannotApply, Corrupt, OutOfRange, StorageError
 from registry.state import (
     authority,
     base,
+    cluster,
     key_listings,
     kv,
     level,
@@ -65,6 +66,7 @@ from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 #: All modules with commands or queries. Most families have one module.
 FAMILIES: Final = (
     level,
+    cluster,
     kv,
     key_listings,
     sessions,

@@ -11,6 +11,7 @@ import itertools
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import JoinFinished, OpenStream, SendPacket
@@ -65,30 +66,37 @@ class GossipNetwork:
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._ties = itertools.count()
 
-    def start(self, name: str, rules: MergeRules | None = None) -> SimulatedMember:
-        """Start a member that knows no other. An existing name means a restart of that member."""
-        old = self.members.get(name)
+    def start(
+        self, name: str, rules: MergeRules | None = None, *, replaces: str = "", **settings: Any
+    ) -> SimulatedMember:
+        """Start a member that knows no other. An existing name means a restart of that member.
+
+        It takes the address of the member `replaces`. `settings` are fields of `PoolSettings`.
+        """
+        old = self.members.get(replaces or name)
         address = old.address if old else (f"10.0.0.{len(self.members) + 1}", 7946)
         if old is not None:
             old.is_up = False
-        member = SimulatedMember(name, address, self._core(name, address, rules))
+        member = SimulatedMember(name, address, self._core(name, address, rules, settings))
         self.members[name] = self._by_address[address] = member
         self._carry_out(member)
         return member
 
-    def _core(self, name: str, address: Address, rules: MergeRules | None) -> PoolCore:
+    def _core(
+        self, name: str, address: Address, rules: MergeRules | None, more: dict[str, Any]
+    ) -> PoolCore:
         swim_config, serf_config = self._profile.swim, self._profile.serf
         rng = random.Random(self._rng.getrandbits(64))
         ring = Keyring([self._key]) if self._key else None
         swim = SwimCore(swim_config, name, address, rng=rng, keyring=ring)
         settings = PoolSettings(
             name=name,
-            tags={"role": "node"},
             bind=address,
             compile_pattern=self._compile_pattern,
             swim=swim_config,
             serf=serf_config,
             rules=rules,
+            **{"tags": {"role": "node"}, **more},
         )
         serf = SerfCore(SerfContext(settings, address, swim, rng, int(self.now_ms), ring))
         return PoolCore(swim, serf, self.now_ms)

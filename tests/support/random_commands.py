@@ -29,6 +29,7 @@ from registry.state.catalog.orders import (
     ReportSources,
 )
 from registry.state.changes import Cursor
+from registry.state.cluster import CreateIdentity, TrustPrimary
 from registry.state.kv import (
     KvCas,
     KvDelete,
@@ -263,6 +264,10 @@ class RandomCommands:
         point = Coordinate(vec=(self._chance.random(),) + (0.0,) * 7)
         return UpdateCoordinates(updates=(NodeCoordinate(node=self._one(*NODES), coord=point),))
 
+    def set_identity(self) -> Command:
+        origin = self._one("", "a", "b")
+        return TrustPrimary(primary_origin=origin) if origin else CreateIdentity()
+
     def set_autopilot(self) -> Command:
         return SetAutopilot(settings=AutopilotSettings(min_quorum=self._one(0, 3)))
 
@@ -331,6 +336,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.delete_entry: 2,
     RandomCommands.move_nodes: 3,
     RandomCommands.set_autopilot: 1,
+    RandomCommands.set_identity: 1,
     RandomCommands.create_authority: 1,
     RandomCommands.advance_sink: 1,
     RandomCommands.give_order: 2,

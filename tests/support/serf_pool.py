@@ -69,7 +69,7 @@ class Node:
     def send_user(self, address: Address, data: bytes) -> None:
         self.pool.mail.append((address, data))
 
-    def rejoin(self, address: Address) -> None:
+    def reconnect(self, name: str, address: Address) -> None:
         self.pool.sync(self, self.pool.at(address))
 
     def leave(self) -> None:
@@ -81,6 +81,9 @@ class Node:
         for other in self.pool.up():
             if self.name in other.knows:
                 other.core.node_updated(self.node)
+
+    def expel(self, name: str) -> None:
+        raise NotImplementedError("these members name no cluster")
 
     def forget(self, name: str) -> None:
         self.knows.discard(name)

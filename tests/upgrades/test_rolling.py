@@ -165,8 +165,7 @@ async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
     held = Version(site, new.config | {"feature_level_max": level})
     route = [held, old] * ROUNDS
     if IS_LONG:
-        # Level 5 changes no command, so level 4 can return to its state.
-        route += [new, old, new] if (level, FEATURE_LEVEL) == (4, 5) else [held, new]
+        route += [held, new]
     config = CONFIG | config_for(level, tmp_path)
     secrets = {"secrets": config.pop("secrets")} if "secrets" in config else {}
     hosts = [Host(loopback_address(), prefix=("env", "PYTHONPATH=site")) for _ in range(4)]

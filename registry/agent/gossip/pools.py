@@ -87,6 +87,12 @@ class Pools:
             if pool is not None and _has_others(pool):
                 await pool.leave()
 
+    def enter_cluster(self, cluster: str, former: str = "") -> None:
+        """Announce this agent's cluster in its pools, and the cluster of a restored snapshot."""
+        for pool in (self.lan, self.wan):
+            if pool is not None and cluster:
+                pool.enter_cluster(cluster, former)
+
     def tell_new_leader(self, node: str) -> None:
         """Announce to every agent of the datacenter that `node` is the new leader."""
         self.lan.user_event(NEW_LEADER, node.encode())
@@ -175,17 +181,20 @@ class Pools:
             raise Unavailable("only servers are in the WAN pool")
         return await pool.join([address], default_port=pool.settings.bind[1])
 
-    async def force_leave(self, node: str, *, prune: bool = False) -> None:
-        """Mark a failed member as left in both pools. Raises `NotFound` if no member has that
-        name."""
-        try:
+    async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
+        """Mark a failed member as left in both pools, or with `wan` only in the WAN pool.
+
+        A name `node.datacenter` that only the WAN pool has needs no `wan`. Raises `NotFound` if no
+        member has the name.
+        """
+        is_local = not wan and _has_member(self.lan, node)
+        if is_local:
             await self.lan.force_leave(node, prune=prune)
-        except NotFound as problem:
-            raise NotFound(f"agent: {problem}") from problem
-        if self.wan is not None:
-            name = f"{node}.{self._datacenter}"
-            if name in (member.name for member in self.wan.members()):
-                await self.wan.force_leave(name, prune=prune)
+        name = f"{node}.{self._datacenter}" if is_local else node
+        if self.wan is not None and _has_member(self.wan, name):
+            await self.wan.force_leave(name, prune=prune)
+        elif not is_local:
+            raise NotFound(f"agent: No node found with name '{node}'")
 
     async def keys(
         self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
@@ -207,6 +216,10 @@ class Pools:
             for pool in (self.wan, self.lan)
             if pool is not None and pool.is_encrypted
         ]
+
+
+def _has_member(pool: GossipPool, name: str) -> bool:
+    return any(member.name == name for member in pool.members())
 
 
 def _has_others(pool: GossipPool) -> bool:

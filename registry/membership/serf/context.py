@@ -29,8 +29,8 @@ class SwimLayer(Protocol):
         """Send a Serf message to `address` in one packet."""
         ...
 
-    def rejoin(self, address: Address) -> None:
-        """Start a push/pull with Join set. The result is only logged."""
+    def reconnect(self, name: str, address: Address) -> None:
+        """Start a push/pull with Join set, if a node with this name answers at the address."""
         ...
 
     def leave(self) -> None:
@@ -38,6 +38,10 @@ class SwimLayer(Protocol):
         ...
 
     def update_meta(self, meta: bytes) -> None: ...
+    def expel(self, name: str) -> None:
+        """Treat a node as dead, without telling other nodes."""
+        ...
+
     def forget(self, name: str) -> None:
         """Remove a dead or left node at once."""
         ...

@@ -7,7 +7,7 @@ to the SWIM layer go through `SwimLayer`. It implements the SWIM layer's `Delega
 
 Each part has its file: `member_table` holds the members, `intents` handles their joins and leaves,
 `events` user events, and `queries` queries. `leaving` and `gone_members` do the work that takes
-time. They share a `SerfContext`.
+time, and `clusters` keeps other clusters out. They share a `SerfContext`.
 
 Source: gossip.md, section 8.
 """
@@ -19,6 +19,7 @@ from collections.abc import Mapping, Sequence
 from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import unpack_ip
 from registry.membership.interfaces import ANYBODY, Recipient
+from registry.membership.serf.clusters import ClusterFilter
 from registry.membership.serf.conflict import ConflictNotes
 from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.coordinate import CoordinateClient
@@ -68,6 +69,7 @@ class SerfCore:
         self._coordinates = CoordinateClient(context.rng)
         self._gone = GoneMembers(context, self._coordinates)
         self._conflicts = ConflictNotes(context)
+        self.clusters = ClusterFilter(context, self._gone)
         self.intents = IntentHandling(context, self._gone)
         self.events = EventHandling(context)
         self.queries = QueryHandling(context)
@@ -192,10 +194,14 @@ class SerfCore:
     def merge_error(self, nodes: Sequence[SwimNode]) -> str | None:
         return self._context.settings.merge_error([member_of(node) for node in nodes])
 
+    def cluster_error(self, nodes: Sequence[SwimNode], *, join: bool) -> str | None:
+        return self.clusters.state_error([member_of(node) for node in nodes], join=join)
+
     def alive_error(self, node: SwimNode) -> str | None:
         if (node.name, node.address) == (self._context.name, self._context.address):
             return None  # whether this member may be in the pool is decided by the other members
-        return self._context.settings.merge_error([member_of(node)])
+        member = member_of(node)
+        return self._context.settings.merge_error([member]) or self.clusters.alive_error(member)
 
     def ack_payload(self) -> bytes:
         return encode_coordinate(self.coordinate)

@@ -49,7 +49,7 @@ class GoneMembers:
         alive = len(context.members.having(MemberStatus.ALIVE))
         if context.rng.random() < len(failed) / max(1, alive):
             member = context.rng.choice(failed)
-            context.lower.rejoin((member.address, member.port))
+            context.lower.reconnect(member.name, (member.address, member.port))
 
     def _reap(self, now_ms: int) -> None:
         config = self._context.config

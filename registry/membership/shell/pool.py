@@ -215,6 +215,14 @@ class GossipPool:
         """
         return await self._joins.join(addresses, default_port)
 
+    def reconnect(self, member: Member) -> None:
+        """Exchange states with a member soon. The result is only logged."""
+        self._live.now().swim.reconnect(member.name, (member.address, member.port))
+
+    def enter_cluster(self, cluster: str, former: str = "") -> None:
+        """Announce this agent's cluster, and refuse the members of other clusters from now on."""
+        self._live.now().serf.clusters.enter(cluster, former)
+
     async def leave(self) -> None:
         """Leave gracefully. Returns when the news had time to spread; `run` then ends too."""
         if not self._live.left.is_set():

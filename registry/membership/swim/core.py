@@ -228,6 +228,12 @@ class SwimCore:
     def rejoin(self, address: Address) -> None:
         self._exchange.rejoin(address)
 
+    def reconnect(self, name: str, address: Address) -> None:
+        self._exchange.reconnect(name, address)
+
+    def expel(self, name: str) -> None:
+        self._precedence.expel(name)
+
     def leave(self) -> None:
         """Announce that this node leaves. `LeaveSent` follows when that was sent often enough.
 

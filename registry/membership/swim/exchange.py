@@ -130,6 +130,23 @@ class Exchange:
     def rejoin(self, address: Address) -> None:
         self._open(address, partial(self._log_failure, address), join=True)
 
+    def reconnect(self, name: str, address: Address) -> None:
+        """Rejoin through a node if it answers a ping: another agent may have its address by now."""
+        context = self._context
+
+        def answered(result: StreamResult) -> Iterator[None]:
+            if isinstance(result, Ack):
+                self.rejoin(address)
+            return iter(())
+
+        ping = Ping(context.next_seq_no(), name, context.address, context.name)
+        context.open_stream(
+            address,
+            context.sealed(encode(ping)),
+            timeout_ms=context.config.stream_timeout_ms,
+            on_reply=answered,
+        )
+
     def _confirm(self, address: Address, result: _Outcome) -> None:
         name = self._context.name
         if isinstance(result, PushPull) and all(node.name != name for node in result.nodes):
@@ -208,12 +225,21 @@ class Exchange:
         validate_versions(ours | theirs)
         if join and (reason := context.delegate.merge_error(message.nodes)):
             raise RemoteProtocolError(reason)
+        news = message.nodes if join else list(filter(self._is_news, message.nodes))
+        if reason := context.delegate.cluster_error(news, join=join):
+            for node in news:
+                self._precedence.suspect_if_foreign(node)
+            raise RemoteProtocolError(reason)
         for number, node in enumerate(message.nodes, 1):
             self._merge_node(node)
             if not number % _NODES_PER_STEP:
                 yield
         if message.user_state:
             context.delegate.merge_remote_state(message.user_state, join=join)
+
+    def _is_news(self, node: SwimNode) -> bool:
+        entry = self._context.nodes.get(node.name)
+        return entry is None or entry.meta != node.meta or not self._context.is_other(entry)
 
     def _merge_node(self, node: SwimNode) -> None:
         match node.state:

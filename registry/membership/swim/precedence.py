@@ -114,7 +114,7 @@ class Precedence:
             return
         if not self._is_acceptable(message):
             return
-        if entry is None:
+        if entry is None or entry.is_dropped:  # the layer above may have dropped it just now
             if len(context.nodes) >= NODES_MAX:
                 context.drop("too-many-nodes", f"node={message.node}")
                 return
@@ -134,10 +134,25 @@ class Precedence:
         if not 0 < versions.protocol_min <= versions.protocol_max:
             self._context.drop("versions", f"node={message.node} versions={versions}")
             return False
-        if reason := self._context.delegate.alive_error(_claimed_node(message)):
+        node = _claimed_node(message)
+        if reason := self._context.delegate.alive_error(node):
             self._context.drop("refused", f"node={message.node}: {reason}")
+            self.suspect_if_foreign(node)
             return False
         return True
+
+    def suspect_if_foreign(self, node: SwimNode) -> None:
+        """Suspect a known node that now reports another cluster from the same address.
+
+        It still answers pings, so it would stay alive for good. If the report is false, the node
+        refutes the suspicion.
+        """
+        context = self._context
+        entry = context.nodes.get(node.name)
+        if entry is None or entry.address != node.address or entry.meta == node.meta:
+            return
+        if node.state is NodeState.ALIVE and context.delegate.cluster_error([node], join=False):
+            self.suspect(Suspect(entry.incarnation, entry.name, context.name))
 
     def _add_node(self, message: Alive) -> NodeEntry:
         entry = NodeEntry(
@@ -285,6 +300,14 @@ class Precedence:
         context.delegate.node_left(entry.view())
         if entry.alive_elsewhere is not None and entry.state is NodeState.DEAD:
             self.alive(entry.alive_elsewhere)
+
+    def expel(self, name: str) -> None:
+        """Treat another node as dead. Other nodes are not told: for them it may be a member."""
+        entry = self._context.nodes.get(name)
+        if entry is not None and not entry.is_gone:
+            entry.suspicion = entry.alive_elsewhere = None
+            entry.change(NodeState.DEAD, self._context.now_ms)
+            self._context.delegate.node_left(entry.view())
 
     # Spreading.
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field, replace
-from functools import partial
+
+import msgspec
 
 from registry.errors import ConfigError
 from registry.membership.addresses import format_address
@@ -60,9 +61,8 @@ class ServerNetwork:
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
         self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
         self._identification = Identification(settings.server_id, self.addresses, self.pool)
-        admit = partial(hello_error, self.hello)
         self.rpc = RpcServer(
-            self.hello, admit=admit, identify=self._identify, settings=settings.rpc
+            self.hello, admit=self._admit, identify=self._identify, settings=settings.rpc
         )
         self.rpc.serve(
             {identification.METHOD: self.transport.nonces.vouch},
@@ -94,6 +94,15 @@ class ServerNetwork:
         if server is not None and member.status is MemberStatus.ALIVE:
             self.pool.revive(server.rpc_address)
             self.transport.revive(server.id)
+
+    def enter_cluster(self, cluster: str) -> None:
+        """Refuse the agents of other clusters from now on."""
+        if cluster != self.pool.cluster:
+            self.pool.cluster = cluster
+            self.rpc.admit_again()
+
+    def _admit(self, hello: Hello) -> str:
+        return hello_error(msgspec.structs.replace(self.hello, cluster=self.pool.cluster), hello)
 
     def _address_changed(self, server_id: str) -> None:
         self.transport.address_changed(server_id)

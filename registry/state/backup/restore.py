@@ -15,6 +15,8 @@ when they reach it, and Raft holds back later entries meanwhile (`StateMachine.f
 row `_SWITCHING` is written together with the deletion of the old state. A restart finds this row
 and repeats the switch.
 
+**The cluster keeps its id** (`registry.state.cluster`).
+
 **Indexes never fall.** Clients remember indexes, perhaps from another cluster from which the backup
 was taken. So the index of the switch, and all later ones, must be higher than every index in the
 backup, every earlier index of this cluster, and the current time in milliseconds. The time covers
@@ -39,6 +41,12 @@ from registry.state.access import (
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
 from registry.state.backup.rows import INDEX_MAX, RowReader
 from registry.state.base import Command, Refused, Transaction
+from registry.state.cluster import (
+    IDENTITY_KEY,
+    ClusterIdentity,
+    cluster_identity,
+    restored_identity,
+)
 from registry.state.tables import any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
@@ -96,6 +104,7 @@ class _Switching(msgspec.Struct, frozen=True, array_like=True):
     log_index: int
     indexes: Indexes
     progress: RestoreProgress
+    identity: ClusterIdentity = ClusterIdentity()
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -269,7 +278,7 @@ class Restores:
             return Refused(f"an index of {floor} is too high", "bad-request")
         indexes = Indexes(offset=floor - log_index, floor=floor)
         try:
-            self._finish(_Switching(log_index, indexes, progress))
+            self._finish(_Switching(log_index, indexes, progress, cluster_identity(self._store)))
         except BadDump as problem:
             return Refused(str(problem), "bad-request")
         return None
@@ -289,6 +298,9 @@ class Restores:
         after.delete_range(_RESTORE_ROWS, _RESTORE_ROWS_STOP)
         after.put(APPLIED, encode_u64(switching.log_index))
         after.put(_INDEXES, _encode(switching.indexes))
+        identity = restored_identity(switching.identity, cluster_identity(self._store))
+        if identity != ClusterIdentity():
+            after.put(IDENTITY_KEY, _encode(identity))
         self._store.write(after)
 
 

@@ -9,7 +9,16 @@ from simulation.checks.turns import TURN_ROWS_MAX, short_turns
 from simulation.cluster.archives import archive_of, key_row, rows_of
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.engine import ENGINES, Mishap
-from simulation.faults import disks, forgeries, links, long_cuts, operators, processes, upgrades
+from simulation.faults import (
+    disks,
+    foreign,
+    forgeries,
+    links,
+    long_cuts,
+    operators,
+    processes,
+    upgrades,
+)
 
 
 async def missed_seal(cluster: Cluster) -> None:
@@ -83,6 +92,7 @@ DRILLS = (
     big_tree,
     disks.cloned_server,
     disks.damaged_table,
+    foreign.foreign_cluster,
     forgeries.forged_gossip,
     long_cuts.cut_off_server,
     long_cuts.unseen_move,

@@ -205,7 +205,7 @@ async def test_a_new_server_joins_catches_up_and_becomes_a_voter(cluster: Cluste
     leader = await cluster.leader()
     await leader.server.write(KvSet(key=b"k", value=b"v"))
     await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
-    late = cluster.start("d", ft_commands="4")
+    late = cluster.start("d")
     await until(lambda: leader.roles().get(late.id) is VotingRole.VOTER, "the vote of d")
     result = await late.server.read(KvGet(key=b"k"), ReadOptions())
     assert result.value is not None
@@ -219,7 +219,7 @@ async def test_a_server_below_the_level_of_the_state_joins_after_its_upgrade(
     leader = await cluster.leader()
     await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
     old = cluster.start("old", ft_commands="3")
-    await until(lambda: "server=old feature_level=3 needed=4" in caplog.text)
+    await until(lambda: f"server=old feature_level=3 needed={FEATURE_LEVEL}" in caplog.text)
     assert old.id not in leader.roles()
     await cluster.kill(old.name)
     cluster.start_again(old)

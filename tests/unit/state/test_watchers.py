@@ -45,6 +45,7 @@ from registry.state.catalog.queries import (
     ServiceNodes,
 )
 from registry.state.catalog.summaries import SumUpServices
+from registry.state.cluster import GetOrigin
 from registry.state.key_listings import KvCount, KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
 from registry.state.locks import HeldLocks, LockWaits
@@ -177,8 +178,9 @@ ACL_QUERIES = (
 )
 ACL_HISTORY = acl_history(random.Random(SEED), 400)
 
-#: Transactions do not block. The other queries are about past events, not the current state.
+#: Transactions and `GetOrigin` do not block. The other queries are about past events.
 NEVER_BLOCKING = {
+    GetOrigin,
     HasNamesBelow,
     TxnRead,
     ChangedAfter,

@@ -70,7 +70,7 @@ class Lower:
     def send_user(self, address: Address, data: bytes) -> None:
         self.sent.append((address, data))
 
-    def rejoin(self, address: Address) -> None:
+    def reconnect(self, name: str, address: Address) -> None:
         self.rejoined.append(address)
 
     def leave(self) -> None:
@@ -78,6 +78,9 @@ class Lower:
 
     def update_meta(self, meta: bytes) -> None:
         self.metas.append(meta)
+
+    def expel(self, name: str) -> None:
+        raise NotImplementedError("these members name no cluster")
 
     def forget(self, name: str) -> None:
         self.forgotten.append(name)

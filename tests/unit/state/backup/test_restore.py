@@ -20,6 +20,7 @@ from registry.state.backup.restore import (
 )
 from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
 from registry.state.base import Refused
+from registry.state.cluster import ClusterIdentity, CreateIdentity, cluster_identity
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvGet, KvSet
 from registry.state.machine import KEEPERS, StateMachine, encode_command
@@ -51,6 +52,19 @@ def test_a_restore_replaces_everything_at_once(replica: Replica) -> None:
     assert replica.ask(KvGet(key=b"a")) == before
     assert replica.ask(KvGet(key=b"b")) is None
     assert replica.machine.generation == generation + 1
+
+
+def test_a_restore_keeps_the_cluster_id_and_brings_the_origin(replica: Replica) -> None:
+    other = Replica()
+    without_identity = other.dump()
+    for each in (replica, other):
+        each.apply(CreateIdentity())
+    own, theirs = (cluster_identity(each.machine.reader).id for each in (replica, other))
+    expected = ClusterIdentity(id=own, restored_from=theirs, origin=theirs)
+    replica.restore(other.dump())
+    for dump in (replica.dump(), without_identity):
+        replica.restore(dump)
+        assert cluster_identity(replica.machine.reader) == expected
 
 
 def test_a_restore_leaves_no_staged_rows(replica: Replica) -> None:

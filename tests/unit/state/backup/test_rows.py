@@ -31,6 +31,7 @@ from registry.state.catalog.health import (
 from registry.state.catalog.orders import BEGIN_MAINTENANCE, FILE, RegistrationSource, ReportSources
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.changes import Cursor
+from registry.state.cluster import CreateIdentity
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
 from registry.state.level import RaiseLevel
@@ -76,6 +77,7 @@ def full() -> Replica:
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
         RaiseLevel(to=3),
+        CreateIdentity(),
         SessionDestroy(id=many),
         SessionDestroy(id=sessions[1].id),
         KvSet(key=b"a/b", value=b"1"),

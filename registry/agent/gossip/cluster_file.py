@@ -1,0 +1,89 @@
+"""The file `cluster-id`, in which a client agent remembers its cluster across restarts.
+
+The first line is the id. The other lines have the address and name of the servers, by which the
+agent recognizes servers that were rebuilt (`registry.membership.serf.clusters`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+from urllib.parse import quote, unquote
+
+from registry.errors import Corrupt, StorageError
+from registry.guarded_files import guard_of, read_guarded, write_guarded
+from registry.membership.addresses import format_address
+from registry.membership.agent_tags import cluster_of, is_cluster_id, is_server
+from registry.values.members import Member, MemberStatus
+
+logger = logging.getLogger("registry.agent")
+
+FILE_NAME = "cluster-id"
+
+#: The number of servers to remember. The oldest is dropped.
+SERVERS_MAX = 16
+
+_RESET = "this agent enters the first cluster that it joins"
+
+
+class ClusterFile:
+    """Follows the members of the LAN pool. `run` stores each change."""
+
+    def __init__(self, node_name: str, data_dir: Path | None) -> None:
+        """Read the file. Raises `StorageError`."""
+        self._node_name = node_name
+        self._path = data_dir / FILE_NAME if data_dir else None
+        self._changed = asyncio.Event()
+        self.id = ""
+        #: The gossip address of each server, by name.
+        self.servers: dict[str, str] = {}
+        if self._path is not None:
+            try:
+                self._read(self._path)
+            except OSError as error:
+                raise StorageError(f"cannot read {self._path}: {error}") from error
+
+    def _read(self, path: Path) -> None:
+        text = read_guarded(
+            path, lambda raw: raw.decode(errors="replace"), f"then {_RESET}", _RESET
+        )
+        if text is None:
+            if guard_of(path).exists():
+                # The members of the last run would take the agent back to the old cluster.
+                (path.parent / "serf" / "local.snapshot").unlink(missing_ok=True)
+                guard_of(path).unlink()
+            return
+        self.id, *lines = text.strip().split("\n")
+        if not is_cluster_id(self.id):
+            raise Corrupt(f"{path} does not begin with a cluster id. Delete it, then {_RESET}")
+        for line in lines:
+            address, _, name = line.partition(" ")
+            self.servers[unquote(name)] = address
+
+    def member_changed(self, member: Member) -> None:
+        cluster = cluster_of(member.tags)
+        if not cluster or member.status is not MemberStatus.ALIVE:
+            return
+        address = format_address((member.address, member.port))
+        if member.name == self._node_name and cluster != self.id:
+            logger.info("this agent is part of a cluster: cluster=%s", cluster)
+            self.id = cluster
+            self.servers.clear()
+            self._changed.set()
+        elif is_server(member.tags) and self.servers.get(member.name) != address:
+            self.servers[member.name] = address
+            if len(self.servers) > SERVERS_MAX:
+                del self.servers[next(iter(self.servers))]
+            self._changed.set()
+
+    async def run(self) -> None:
+        while self._path is not None:
+            await self._changed.wait()
+            self._changed.clear()
+            servers = (f"{address} {quote(name)}" for name, address in self.servers.items())
+            content = "\n".join([self.id, *servers, ""]).encode()
+            try:
+                await asyncio.to_thread(write_guarded, self._path, content)
+            except OSError as error:
+                logger.warning("cannot store the cluster id: file=%s error=%s", self._path, error)

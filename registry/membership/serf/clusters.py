@@ -1,0 +1,193 @@
+"""Keeps the members of another cluster out of the pool.
+
+A member names its cluster in a tag. Members without that tag are always accepted. The expected
+cluster of a datacenter is this member's own, or else that of the datacenter's live servers. So the
+WAN pool and a server without data also hold only one cluster of each name.
+
+A server takes its cluster from its state. A client agent enters the first cluster that it meets,
+before it handles anything else, so it never connects two. It changes only to a cluster that has
+replaced its own (`_is_successor`).
+
+Source: gossip.md, section 12.3.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+
+from registry.membership.addresses import format_address
+from registry.membership.agent_tags import (
+    cluster_of,
+    former_cluster_of,
+    is_client,
+    is_server,
+    with_cluster,
+)
+from registry.membership.serf.context import SerfContext
+from registry.membership.serf.gone_members import GoneMembers
+from registry.membership.serf.messages import encode_tags
+from registry.values.members import Member, MemberStatus
+
+#: After its start, a client agent has this time to find a live server of its own cluster.
+SEARCH_MS = 5000
+
+#: Each refused member is logged once in this time, and no more than this many members.
+LOG_INTERVAL_MS = 60_000
+LOGGED_MAX = 32
+
+_REMEDY = "to move a client agent, stop it and delete the file cluster-id in its data directory"
+
+
+class ClusterFilter:
+    def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
+        self._context, self._gone = context, gone
+        self._started_ms = self._logged_since_ms = context.now_ms
+        self._logged: set[str] = set()
+        #: By datacenter, the name of a server that was alive last time. This saves a search.
+        self._witnesses: dict[str, str] = {}
+        #: Whether this member has joined a pool, or a pool has shown that it lists this member.
+        self._is_invited = False
+        #: The cluster that this member was in before. Old reports about it must not bring it back.
+        self._previous = ""
+
+    @property
+    def _own(self) -> str:
+        return cluster_of(self._context.tags)
+
+    def enter(self, cluster: str, former: str = "") -> None:
+        """Announce this member's cluster, and forget the members of other clusters."""
+        context = self._context
+        tags = with_cluster(context.tags, cluster, former)
+        if tags == context.tags:
+            return
+        if cluster != self._own:
+            self._previous = self._own
+        context.lower.update_meta(encode_tags(tags))
+        context.tags = tags
+        for member in list(context.members):
+            if self._is_local(member) and cluster_of(member.tags) not in ("", cluster):
+                context.lower.expel(member.name)
+                self._gone.prune(member.name)
+
+    def state_error(self, members: Sequence[Member], *, join: bool) -> str | None:
+        """Return why a push/pull with these members must be refused, or None."""
+        context = self._context
+        self._is_invited |= join or any(member.name == context.name for member in members)
+        return self._members_error([each for each in members if each.status is MemberStatus.ALIVE])
+
+    def alive_error(self, member: Member) -> str | None:
+        """Return why an alive message must be ignored, or None."""
+        return self._members_error([member])
+
+    def _members_error(self, members: Sequence[Member]) -> str | None:
+        context = self._context
+        named = [each for each in members if cluster_of(each.tags) and each.name != context.name]
+        if named and not (self._own or self._is_invited or len(context.members) > 1):
+            # Gossip for the former owner of this address must not choose this member's cluster.
+            return f"Member '{named[0].name}' is part of a cluster that this agent has not joined"
+        if is_client(context.tags):
+            self._choose([each for each in named if self._is_local(each)])
+        changed = {each.name for each in named if self._has_changed_cluster(each)}
+        expected: dict[str, str] = {}
+        for member in named:
+            if member.name in changed and member is not members[0]:
+                continue  # the sender comes first; its view of other members may be old
+            if (datacenter := _datacenter(member)) not in expected:
+                expected[datacenter] = self._expected(datacenter, ignored=changed)
+            if expected[datacenter] not in ("", cluster_of(member.tags)):
+                return self._refusal(member, expected[datacenter])
+        return None
+
+    def _expected(self, datacenter: str, ignored: Container[str]) -> str:
+        """The cluster that the members of a datacenter must have, or "" for any."""
+        context = self._context
+        if self._own and datacenter == context.tags.get("dc"):
+            return self._own
+
+        def is_witness(member: Member) -> bool:
+            is_there = _datacenter(member) == datacenter and member.name not in ignored
+            return is_there and _is_live_server(member)
+
+        witness = context.members.get(self._witnesses.pop(datacenter, ""))
+        if witness is None or not is_witness(witness):
+            witness = next(filter(is_witness, context.members), None)
+        if witness is None:
+            return ""
+        if len(self._witnesses) < len(context.members):
+            self._witnesses[datacenter] = witness.name
+        return cluster_of(witness.tags)
+
+    # The cluster of a client agent.
+
+    def _choose(self, members: Sequence[Member]) -> None:
+        own = self._own
+        others = [each for each in members if cluster_of(each.tags) not in (own, self._previous)]
+        servers = [each for each in others if is_server(each.tags)]
+        if others and not own:
+            self.enter(cluster_of((servers or others)[0].tags))
+        elif servers and self._is_successor(servers):
+            new = cluster_of(servers[0].tags)
+            self._context.note(
+                f"the servers were replaced, following them: cluster={new} was={own}"
+            )
+            self.enter(new)
+
+    def _is_successor(self, servers: Sequence[Member]) -> bool:
+        """Whether these servers of another cluster have replaced the servers of this agent.
+
+        None of its own may be alive. The new ones must have the name and address of an old one, or
+        have restored a snapshot of the old cluster. A snapshot is also restored to make a copy, so
+        it counts only if this agent has seen its servers go.
+        """
+        context = self._context
+        known = context.settings.known_servers
+        replaced = {each.name for each in servers if known.get(each.name) == _address(each)}
+        if not replaced and former_cluster_of(servers[0].tags) != self._own:
+            return False
+        if any(_is_live_server(each) and each.name not in replaced for each in context.members):
+            return False
+        if any(name in context.members for name in known):
+            return True
+        has_searched = context.now_ms - self._started_ms >= SEARCH_MS
+        return bool(replaced) and (has_searched or len(replaced) == len(known))
+
+    # Helpers.
+
+    def _is_local(self, member: Member) -> bool:
+        return _datacenter(member) == self._context.tags.get("dc")
+
+    def _has_changed_cluster(self, member: Member) -> bool:
+        """Whether a member is known with this name and address, and another cluster."""
+        known = self._context.members.get(member.name)
+        if known is None or (known.address, known.port) != (member.address, member.port):
+            return False
+        return cluster_of(known.tags) not in ("", cluster_of(member.tags))
+
+    def _refusal(self, member: Member, expected: str) -> str:
+        context = self._context
+        reason = (
+            f"Member '{member.name}' at {_address(member)} is part of another cluster: its id is "
+            f"{cluster_of(member.tags)}, but datacenter '{_datacenter(member)}' is {expected} here"
+        )
+        if is_client(member.tags) or is_client(context.tags):
+            reason += f" ({_REMEDY})"
+        if context.now_ms - self._logged_since_ms >= LOG_INTERVAL_MS:
+            self._logged, self._logged_since_ms = set(), context.now_ms
+        if reason not in self._logged and len(self._logged) < LOGGED_MAX:
+            self._logged.add(reason)
+            context.note(f"refused a member: {reason}")
+        return reason
+
+
+def _datacenter(member: Member) -> str:
+    return member.tags.get("dc", "")
+
+
+def _address(member: Member) -> str:
+    return format_address((member.address, member.port))
+
+
+def _is_live_server(member: Member) -> bool:
+    """Whether the member is a server that is alive and names its cluster."""
+    tags = member.tags
+    return member.status is MemberStatus.ALIVE and is_server(tags) and bool(cluster_of(tags))

@@ -1,0 +1,104 @@
+"""The identity of the cluster, and of its data.
+
+Two ids are needed because a restore moves data between clusters. The cluster keeps its `id`, so a
+copy of production never mixes with production. The data keeps its `origin`, so other datacenters
+recognize a primary that was rebuilt from its snapshot.
+"""
+
+from __future__ import annotations
+
+import uuid
+from typing import ClassVar, Final, Self
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.state.access import any_token, servers_only, unfiltered
+from registry.state.base import Command, Query, Transaction
+from registry.state.tables import Table
+from registry.state.topics import table_topic
+from registry.storage.store import Reader
+
+TOPIC: Final = table_topic("cluster")
+
+#: From this feature level on, a cluster has an identity.
+IDENTITY_LEVEL: Final = 6
+
+
+class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
+    """Each field is a UUID, or "" while there is none."""
+
+    id: str = ""
+    #: The other cluster whose snapshot was restored here.
+    restored_from: str = ""
+    #: The cluster in which this data began.
+    origin: str = ""
+    #: The `origin` of the primary datacenter whose tokens and policies count here.
+    primary_origin: str = ""
+
+
+_TABLE: Table[ClusterIdentity] = Table("cluster", ClusterIdentity)
+IDENTITY_KEY: Final = _TABLE.key("identity")
+
+
+def cluster_identity(reader: Reader) -> ClusterIdentity:
+    return _TABLE.get(reader, "identity") or ClusterIdentity()
+
+
+def restored_identity(before: ClusterIdentity, backup: ClusterIdentity) -> ClusterIdentity:
+    """The identity of a cluster after it has restored a backup."""
+    if not backup.origin:
+        return before  # the backup is older than identities
+    former = backup.restored_from if backup.id == before.id else backup.id
+    return replace(backup, id=before.id, restored_from=former)
+
+
+def _save(tx: Transaction, identity: ClusterIdentity) -> None:
+    _TABLE.put(tx, identity, "identity")
+    tx.touch(TOPIC)
+
+
+class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
+    """Give the cluster an id, unless it has one."""
+
+    level: ClassVar[int] = IDENTITY_LEVEL
+
+    id: str = ""
+
+    authorize = servers_only
+
+    def stamped(self, now_ms: int) -> Self:
+        return replace(self, now_ms=now_ms, id=str(uuid.uuid4()))
+
+    def apply(self, tx: Transaction) -> None:
+        known = cluster_identity(tx)
+        if not known.id:
+            _save(tx, replace(known, id=self.id, origin=known.origin or self.id))
+
+
+class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=True):
+    """Record whose tokens and policies count in this datacenter."""
+
+    level: ClassVar[int] = IDENTITY_LEVEL
+
+    primary_origin: str
+
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        _save(tx, replace(cluster_identity(tx), primary_origin=self.primary_origin))
+
+
+class GetOrigin(Query, tag="cluster-origin", frozen=True, kw_only=True):
+    """The origin of the data, or "". Callers see the index of the last restore, or 1.
+
+    It needs no right: a primary that was started blank knows no token of the other datacenters.
+    """
+
+    ignores_token: ClassVar[bool] = True
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, str]:
+        return 0, cluster_identity(reader).origin
