@@ -92,7 +92,7 @@ class Membership(Protocol):
         """Contact one address and return the number of nodes reached. Raises `Unavailable`."""
         ...
 
-    async def force_leave(self, node: str, *, prune: bool = False) -> None:
+    async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         """Mark a failed member as left. Raises `NotFound` if no member has that name."""
         ...
 

@@ -48,7 +48,7 @@ class OneMember:
             raise Unavailable("Failed to join ::1: refused; Failed to join 127.0.0.1: refused")
         raise Unavailable(f"Failed to join {address}: connection refused")
 
-    async def force_leave(self, node: str, *, prune: bool = False) -> None:
+    async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         raise NotFound(f"No node found with name '{node}'")
 
     async def keys(

@@ -127,6 +127,7 @@ def leave(call: Invocation) -> int:
 @command(
     "force-leave [options] name",
     switch("prune", "Remove it from the list at once."),
+    switch("wan", "The member is a server of any datacenter, named node.datacenter. Ask a server."),
     http="client",
 )
 def force_leave(call: Invocation) -> None:
@@ -135,7 +136,7 @@ def force_leave(call: Invocation) -> None:
         raise UsageError("A single node name must be specified to force leave.")
     path = key_path("/v1/agent/force-leave", call.arguments[0])
     with fails_as("Error force leaving"):
-        call.client.put(path, {"prune": call["prune"]})
+        call.client.put(path, {"prune": call["prune"], "wan": call["wan"]})
 
 
 @command("reload [options]", http="client")

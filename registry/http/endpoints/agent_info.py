@@ -71,12 +71,14 @@ _NO_SEGMENTS = Refusal(500, "Network segments are not supported in this version 
 _WAN_SEGMENT = Refusal(400, "Cannot provide a segment with wan=true")
 _NO_SERVER = Refusal(500, "Must be a server to join WAN cluster")
 _NO_NODE = Refusal(500, "agent: No node found with name '…'")
+_NO_WAN = Refusal(400, "Only servers are in the WAN pool: send this request to a server")
 _NO_PROMETHEUS = Refusal(415, "Prometheus is not enabled since its retention time is not positive")
 
 _LIST_WAN = QueryFlag("wan", "List the WAN pool, which spans all datacenters.")
 _JOIN_WAN = QueryFlag("wan", "Join the WAN pool, which spans all datacenters.", is_strict=True)
 _SEGMENT = Parameter("segment", "Segments are not supported: `_all` or empty.", one_of("", "_all"))
 _PRUNE = QueryFlag("prune", "Also remove it from the list of members.", is_strict=True)
+_LEAVE_WAN = QueryFlag("wan", "The member is a server of the WAN pool: `NODE.DATACENTER`.")
 _FORMAT = Parameter("format", "`prometheus` for Prometheus's text format.", one_of("prometheus"))
 _LOG_JSON = QueryFlag("logjson", "Send each line as JSON.")
 _LOG_LEVEL = Parameter(
@@ -301,13 +303,18 @@ async def join(request: ApiRequest) -> None:
     "/v1/agent/force-leave/",
     argument("node", "The name of the member."),
     _PRUNE,
+    _LEAVE_WAN,
     _NO_NODE,
+    _NO_WAN,
     Guard("operator", "", "write"),
 )
 async def force_leave(request: ApiRequest) -> None:
     """Mark a failed member as left."""
+    prune, wan = _PRUNE.of(request), _LEAVE_WAN.of(request)
+    if wan and not request.agent.config.server:
+        raise _NO_WAN.error()
     try:
-        await request.agent.membership.force_leave(request.argument, prune=_PRUNE.of(request))
+        await request.agent.membership.force_leave(request.argument, prune=prune, wan=wan)
     except NotFound as problem:
         raise _NO_NODE.error(request.argument) from problem
 

@@ -55,7 +55,7 @@ class Pool:
             return 1
         raise Unavailable(f"Failed to join {address}: connection refused")
 
-    async def force_leave(self, node: str, *, prune: bool = False) -> None:
+    async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
         raise AssertionError("unexpected call")
 
 
