@@ -152,6 +152,19 @@ class ServerTooOld(Unavailable):
         )
 
 
+class PrimaryChanged(Unavailable):
+    """The primary datacenter has other data than before, for example none."""
+
+    def __init__(self, datacenter: str, known: str, found: str, accept_file: str) -> None:
+        self.datacenter, self.known, self.found = datacenter, known, found
+        super().__init__(
+            f"the identity of the primary datacenter {datacenter} has changed from {known} to "
+            f"{found}: it was started blank, or is another cluster. Restore its snapshot there. To "
+            f"replace the tokens and policies here with its own, write {found} to the file "
+            f"{accept_file} in the data directory of the leader here"
+        )
+
+
 class TimedOut(Unavailable):
     """No answer arrived in time. Whether the request took effect is unknown."""
 

@@ -101,6 +101,7 @@ class AclReplicationStatus(msgspec.Struct, frozen=True, kw_only=True):
     replicated_token_index: int = 0
     last_success_ms: int = 0
     last_error_ms: int = 0
+    last_error_message: str = ""  # "" after a success
 
 
 class TokenUsage(msgspec.Struct):

@@ -29,10 +29,19 @@ class BootstrapTokenObject(TokenObject, frozen=True):
     id: str  # the secret again, for clients of the old ACL system
 
 
-@derived_from(AclReplicationStatus, last_success_ms="LastSuccess", last_error_ms="LastError")
-class AclReplicationObject(View, frozen=True):
+@derived_from(
+    AclReplicationStatus,
+    "last_error_message",
+    last_success_ms="LastSuccess",
+    last_error_ms="LastError",
+)
+class _ReplicationFacts(View, frozen=True):
     last_success_ms: str
     last_error_ms: str
+
+
+class AclReplicationObject(_ReplicationFacts, frozen=True, omit_defaults=True):
+    last_error_message: str = ""
 
 
 _BOOTSTRAP_FIELDS: Final = fields_of(AclBootstrapCall, "hop")

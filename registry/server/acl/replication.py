@@ -2,7 +2,8 @@
 
 A round waits with a blocking read until the primary has changed. It then compares the hashes of all
 records on both sides, and fetches those that differ. It depends on no earlier round, so a new
-leader or a restored snapshot on either side needs no special case.
+leader or a restored snapshot on either side needs no special case. Only a primary with another
+identity is not followed (`primary_identity`).
 
 A policy may deny something, so a token must never be without a policy that it has in the primary.
 Therefore a round stores policies before roles before tokens, and deletes policies and roles last.
@@ -21,7 +22,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from registry.background import Pace, in_background
-from registry.errors import RegistryError, Rejected, TooLarge
+from registry.errors import PrimaryChanged, RegistryError, Rejected, TooLarge
+from registry.server.acl.primary_identity import PrimaryIdentity, ReadQuery
 from registry.state.acl.replicas import (
     AclVersion,
     DropReplicas,
@@ -32,12 +34,11 @@ from registry.state.acl.replicas import (
     StoreReplicas,
 )
 from registry.state.acl.tables import content_hash
-from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
+from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import AclReplicationStatus
 
 logger = logging.getLogger("registry.server.acl")
 
-ReadQuery = Callable[[Query, ReadOptions], Awaitable[ReadResult]]
 #: Kind -> id -> hash.
 _Hashes = dict[ReplicaKind, dict[str, bytes]]
 
@@ -60,12 +61,13 @@ class AclReplication:
         read_primary: ReadQuery,
         read_here: ReadQuery,
         propose: Callable[[Command], Awaitable[Any]],
+        identity: PrimaryIdentity,
         *,
         with_tokens: bool,
     ) -> None:
+        self._identity = identity
         self._read_primary, self._read_here, self._propose = read_primary, read_here, propose
         self._versions = ListAclVersions(with_tokens=with_tokens)
-        self._error = ""  # the last error, which is logged once
         self.status = AclReplicationStatus(
             enabled=True,
             source_datacenter=primary,
@@ -78,16 +80,19 @@ class AclReplication:
         self.status = replace(self.status, running=True)
         while True:
             try:
+                if not index:  # first, because a blank primary refuses the replication token
+                    await self._identity.establish()
                 options = ReadOptions(min_index=index, wait_ms=WAIT_MS if index else 0)
                 there = await self._read_primary(self._versions, options)
+                is_current = there.index >= await self._identity.establish()
                 began = time.monotonic()
-                if there.index == index or await self.copy(there.value):
+                if is_current and (there.index == index or await self.copy(there.value)):
                     index = there.index
                     self._succeeded(index)
                 pause_s = max(PAUSE_S_MIN, time.monotonic() - began)
             except RegistryError as problem:
                 # Errors of the primary arrive here too. They must not end this server's duties.
-                self._failed(str(problem))
+                self._failed(problem)
                 index, pause_s = 0, 2 * pause_s
             pause_s = min(pause_s, PAUSE_S_MAX)
             await asyncio.sleep(pause_s)
@@ -139,7 +144,7 @@ class AclReplication:
             raise Rejected(result.reason)
 
     def _succeeded(self, index: int) -> None:
-        if self._error or not self.status.last_success_ms:
+        if self.status.last_error_message or not self.status.last_success_ms:
             logger.info("ACL replication is up to date: index=%d", index)
         self.status = replace(
             self.status,
@@ -147,19 +152,27 @@ class AclReplication:
             replicated_role_index=index,
             replicated_token_index=index if self._versions.with_tokens else 0,
             last_success_ms=int(time.time() * 1000),
+            last_error_message="",
+            running=True,
         )
-        self._error = ""
 
-    def _failed(self, reason: str) -> None:
-        if reason != self._error:
+    def _failed(self, error: RegistryError) -> None:
+        reason, is_stopped = str(error), isinstance(error, PrimaryChanged)
+        is_new = reason != self.status.last_error_message
+        if is_new and is_stopped:
+            logger.error("ACL replication is stopped, and deletes nothing: %s", reason)
+        elif is_new:
             logger.warning(
                 "ACL replication failed; it needs a path to the primary datacenter, and "
                 "acl.tokens.replication with acl write: error=%s",
                 reason,
             )
-        now_ms = int(time.time() * 1000)
-        self.status = replace(self.status, last_error_ms=now_ms)
-        self._error = reason
+        self.status = replace(
+            self.status,
+            last_error_ms=int(time.time() * 1000),
+            last_error_message=reason,
+            running=not is_stopped,
+        )
 
 
 def _differences(

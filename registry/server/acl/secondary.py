@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from registry.errors import Overloaded, RegistryError, Rejected, Unavailable
 from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
+from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
@@ -50,12 +51,20 @@ class SecondaryAcl:
         self._relayed = 0
         # Lookups and replication limit themselves. Requests of clients must not displace them.
         self._reserved = RemoteBackend(settings.primary, server.datacenters.relay)
+        self._identity = PrimaryIdentity(
+            settings.primary,
+            self._reserved.read,
+            server.machine.reader,
+            server.propose,
+            settings.data_dir,
+        )
         self.grants = PrimaryGrants(settings, server.machine, self._ask_primary)
         self.replication = AclReplication(
             settings.primary,
             lambda query, options: self._reserved.read(query, options, self.replication_token()),
             self._read_unchecked,
             server.propose,
+            self._identity,
             with_tokens=settings.replicates_tokens,
         )
         gate.find_grant, gate.prepare = self.grants.find, self._prepare
@@ -125,6 +134,7 @@ class SecondaryAcl:
 
     async def _ask_primary(self, secret: str) -> Grant | None:
         answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
+        await self._identity.validate()  # another primary counts as one that is down
         grant: Grant | None = answer.value
         return grant
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,9 +14,10 @@ from msgspec.structs import replace
 
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.acl.rules import parse_rules
-from registry.errors import NoPath, Overloaded, PermissionDenied
+from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged
 from registry.server.acl.duties import AclDuties
 from registry.server.acl.primary_grants import PrimaryGrants
+from registry.server.acl.primary_identity import ACCEPT_FILE, PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
@@ -32,9 +34,11 @@ from registry.state.acl.setup import MANAGEMENT_LINKS, BootstrapAcl, SetUpAcl
 from registry.state.acl.tokens import CreateToken, DeleteToken, ListTokens, UpdateToken
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.changes import Cursor
+from registry.state.cluster import CreateIdentity
 from registry.state.kv import KvSet
 from registry.values.acl import AclLink, Policy, Token
 from registry.values.durations import HOUR
+from support.servers import until
 from support.state import Replica
 
 VERSIONS = ListAclVersions(with_tokens=True)
@@ -65,8 +69,11 @@ class Pair:
         self.denied: list[Token] = []
         self.now_s = 0.0
         self.failure: Exception | None = None
+        self.identity = identity = PrimaryIdentity(
+            "dc1", self.one.read, self.two.machine.reader, self._propose, None
+        )
         self.replication = AclReplication(
-            "dc1", self.one.read, self.two.read, self._propose, with_tokens=True
+            "dc1", self.one.read, self.two.read, self._propose, identity, with_tokens=True
         )
 
     async def _propose(self, command: Command) -> None:
@@ -129,6 +136,43 @@ async def test_replication_follows_a_restore_and_leaves_local_tokens() -> None:
     pair.one.restore(backup)
     await pair.copy()
     assert [each.accessor_id for each in pair.two.ask(ListTokens())][1:] == [local.accessor_id]
+
+
+async def test_a_blank_primary_is_not_followed_until_it_is_restored_or_accepted(
+    tmp_path: Path,
+) -> None:
+    pair = Pair()
+    one, two = pair.one, pair.two
+    one.apply(CreateIdentity())
+    one.token()
+    await pair.identity.establish()
+    await pair.copy()
+    copied, backup = two.ask(VERSIONS), one.dump()
+
+    blank = Datacenter()
+    blank.apply_all([CreateIdentity(), SetUpAcl()])
+    identity = PrimaryIdentity("dc1", blank.read, two.machine.reader, two.propose, tmp_path)
+    replication = AclReplication(
+        "dc1", blank.read, two.read, two.propose, identity, with_tokens=True
+    )
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(replication.run())
+        await until(lambda: replication.status.last_error_ms or replication.status.last_success_ms)
+        running.cancel()
+    assert two.ask(VERSIONS) == copied
+    assert not replication.status.running
+    assert "primary datacenter dc1 has changed" in replication.status.last_error_message
+
+    first = blank.dump()
+    blank.restore(backup)
+    await identity.validate()
+    blank.restore(first)
+    (tmp_path / ACCEPT_FILE).write_text("another")
+    with pytest.raises(PrimaryChanged) as changed:
+        await identity.establish()
+    (tmp_path / ACCEPT_FILE).write_text(changed.value.found + "\n")
+    await identity.establish()
+    await identity.validate()
 
 
 @pytest.mark.parametrize(

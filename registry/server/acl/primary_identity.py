@@ -1,0 +1,88 @@
+"""Checks that the primary datacenter still has the data that this datacenter relies on.
+
+A primary that was started blank knows no token, and gives a management token to the first client
+that asks. Its answers must neither delete tokens here nor grant rights. So the leader records the
+origin of the primary's data in the state (`registry.state.cluster`), and all servers compare it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from registry.errors import PrimaryChanged, RegistryError, ServerTooOld, Unavailable
+from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.cluster import GetOrigin, TrustPrimary, cluster_identity
+from registry.storage.store import Reader
+
+logger = logging.getLogger("registry.server.acl")
+
+#: A file in the data directory of the leader, with the identity of a new primary.
+ACCEPT_FILE: Final = "acl-accept-primary"
+
+ReadQuery = Callable[[Query, ReadOptions], Awaitable[ReadResult]]
+
+
+class PrimaryIdentity:
+    def __init__(
+        self,
+        primary: str,
+        read_primary: ReadQuery,
+        reader: Reader,
+        propose: Callable[[Command], Awaitable[Any]],
+        data_dir: Path | None,
+    ) -> None:
+        self._primary, self._read_primary = primary, read_primary
+        self._reader, self._propose = reader, propose
+        self._accept_file = data_dir / ACCEPT_FILE if data_dir else None
+
+    @property
+    def _trusted(self) -> str:
+        return cluster_identity(self._reader).primary_origin
+
+    async def validate(self) -> None:
+        """Raise `PrimaryChanged` unless the primary has the recorded identity, or none is."""
+        if self._trusted:
+            self._compare((await self._read_primary(GetOrigin(), ReadOptions())).value)
+
+    async def establish(self) -> int:
+        """Like `validate`, on the leader: records the first identity, or one that was accepted.
+
+        Returns the index of the primary's last restore. An answer with a lower index is from the
+        data before that restore.
+        """
+        try:
+            answer = await self._read_primary(GetOrigin(), ReadOptions())
+        except RegistryError as error:
+            if self._trusted or isinstance(error, Unavailable):
+                raise
+            return 0  # an older version does not know the query
+        origin = answer.value
+        if origin and not self._trusted:
+            with suppress(ServerTooOld):
+                await self._propose(TrustPrimary(primary_origin=origin))
+        elif origin != self._trusted and await asyncio.to_thread(self._is_accepted, origin):
+            await self._propose(TrustPrimary(primary_origin=origin))
+            logger.warning("accepted a new primary datacenter: identity=%s", origin or "none")
+            await asyncio.to_thread(self._remove_file)
+        self._compare(origin)
+        return answer.index
+
+    def _compare(self, origin: str) -> None:
+        if self._trusted not in ("", origin):
+            raise PrimaryChanged(self._primary, self._trusted, origin or "none", ACCEPT_FILE)
+
+    def _is_accepted(self, origin: str) -> bool:
+        with suppress(OSError, ValueError):
+            if self._accept_file is not None:
+                return self._accept_file.read_text().strip() == (origin or "none")
+        return False
+
+    def _remove_file(self) -> None:
+        with suppress(OSError):
+            if self._accept_file is not None:
+                self._accept_file.unlink()
