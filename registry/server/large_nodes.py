@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Final
 
 from registry.state.base import Command
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.records import checks_of_node, services_of_node
 from registry.state.kv import held_keys
 from registry.state.machine import StateMachine
@@ -60,7 +60,9 @@ def _parts(command: Deregister | Register, reader: Reader) -> Iterator[Deregiste
         return
     if command.service_id or command.check_id:
         return
-    yield from _destroy_commands(sessions_of_node(reader, command.node))
+    spares_ttl = isinstance(command, DeregisterMember)
+    sessions = sessions_of_node(reader, command.node)
+    yield from _destroy_commands(s for s in sessions if not (spares_ttl and s.outlives_node()))
     # Remove a service and its checks together: without its failing checks it would look healthy.
     for service in services_of_node(reader, command.node):
         yield Deregister(node=command.node, service_id=service.id, origin=command.origin)

@@ -42,10 +42,10 @@ from registry.server.members import (
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.restores import WriteCommand
 from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL, Command, Refused
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
-from registry.state.level import LEVEL_KEY, needed_level
+from registry.state.level import LEVEL_KEY, has_level, needed_level
 from registry.state.machine import StateMachine
 from registry.storage.store import Reader
 from registry.tasks import is_set_within
@@ -129,7 +129,8 @@ def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> 
     if member.status is MemberStatus.FAILED:
         return _failed(node, reader)
     if member.status.is_gone and node is not None and not _is_self(member.name, facts):
-        return Deregister(node=node.node)
+        kind = DeregisterMember if has_level(reader, DeregisterMember.level) else Deregister
+        return kind(node=node.node)
     return None
 
 

@@ -119,10 +119,11 @@ def _sessions_under(reader: Reader, rows: bytes) -> Iterator[Session]:
 # Changing
 
 
-def invalidate_sessions_of_node(tx: Transaction, node: str) -> None:
-    """End all sessions of a node that is being removed."""
+def invalidate_sessions_of_node(tx: Transaction, node: str, *, spares_ttl: bool) -> None:
+    """End the sessions of a node that is being removed; with `spares_ttl`, not `outlives_node`."""
     for session in list(sessions_of_node(tx, node)):
-        end_session(tx, session)
+        if not (spares_ttl and session.outlives_node()):
+            end_session(tx, session)
 
 
 def invalidate_sessions_of_check(tx: Transaction, node: str, check_id: str) -> None:

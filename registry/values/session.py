@@ -32,6 +32,10 @@ class Session(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
+    def outlives_node(self) -> bool:
+        """Whether only its TTL or a request ends the session: it has a TTL and no checks."""
+        return bool(self.ttl_ns) and not self.check_ids()
+
     def check_ids(self) -> list[str]:
         """The ids of all checks on which the session depends, in the order of their validation."""
         named = [*(self.checks or ()), *(self.node_checks or ())]

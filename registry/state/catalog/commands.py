@@ -70,6 +70,7 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
+from registry.state.level import has_level
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
@@ -212,6 +213,20 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
         return True
 
 
+class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True, kw_only=True):
+    """Remove a node that has left the gossip pool. Returns True.
+
+    Its sessions with a TTL and no checks stay: the node may only be paused or cut off, and their
+    holders rely on the TTL.
+    """
+
+    level: ClassVar[int] = 6
+
+    def apply(self, tx: Transaction) -> bool | Refused:
+        delete_node(tx, self.node, spares_ttl=True)
+        return True
+
+
 class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
     """Store an order for the agent of a node.
 
@@ -307,7 +322,7 @@ def set_node(tx: Transaction, node: Node) -> Refused | None:
             who = f'"{node.id}"' if existing is None else f'"{node.id}" ({node.address})'
             return Refused(f"Error while renaming Node ID: {who}: {error}")
         if existing is not None:
-            delete_node(tx, existing.node)
+            delete_node(tx, existing.node, spares_ttl=has_level(tx, DeregisterMember.level))
     existing = existing or get_node(tx, node.node)
     if not _is_same(node, existing):
         _store_node(tx, tx.with_indexes(node, existing))
@@ -340,7 +355,7 @@ def _store_node(tx: Transaction, node: Node) -> None:
         _mark_instances_changed(tx, name)
 
 
-def delete_node(tx: Transaction, name: str) -> None:
+def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None:
     """Remove a node with its services, checks, coordinates and sessions.
 
     An unknown node changes nothing.
@@ -358,7 +373,7 @@ def delete_node(tx: Transaction, name: str) -> None:
         NODE_IDS.delete(tx, fold(node.id))
     NODES.delete(tx, fold(name))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(name))
-    sessions.invalidate_sessions_of_node(tx, name)
+    sessions.invalidate_sessions_of_node(tx, name, spares_ttl=spares_ttl)
 
 
 # Service instances

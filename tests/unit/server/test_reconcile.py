@@ -31,6 +31,8 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_node, get_service
+from registry.state.level import RaiseLevel
+from registry.state.sessions import SessionCreate, SessionList
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check
 from registry.values.members import Member, MemberStatus
@@ -128,6 +130,24 @@ async def test_a_node_stays_failed_until_its_checks_are_current(cluster: Cluster
         await cluster.reconciler(FakePool()).handle(member)
         seen.append(cluster.status("c"))
     assert seen == ["passing", "passing", "critical", "critical", "passing"]
+
+
+@pytest.mark.parametrize("cause", ["left", "reaped", "renamed"])
+async def test_a_session_with_only_a_ttl_outlives_its_member(cluster: Cluster, cause: str) -> None:
+    reconciler, member = cluster.reconciler(FakePool()), client_member("c")
+    await cluster.propose(RaiseLevel(to=6))
+    await reconciler.handle(member)
+    for session in (
+        SessionCreate(name="ttl", node="c", ttl_ns=10**11),
+        SessionCreate(name="check", node="c", ttl_ns=10**11, node_checks=("serfHealth",)),
+        SessionCreate(name="neither", node="c"),
+    ):
+        await cluster.propose(session)
+    changes = {"left": {"status": LEFT}, "reaped": {"status": REAPED}, "renamed": {"name": "d"}}
+    await reconciler.handle(replace(member, **changes[cause]))
+    assert "c" not in cluster.nodes()
+    _, sessions = SessionList().run(cluster.backend.machine.reader)
+    assert [session.name for session in sessions] == ["ttl"]
 
 
 async def test_a_live_server_becomes_a_node_a_service_and_a_learner(cluster: Cluster) -> None:
