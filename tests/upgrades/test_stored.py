@@ -108,7 +108,7 @@ def test_a_snapshot_of_a_higher_level_is_refused(
 def test_a_snapshot_is_refused_while_a_server_is_too_old_for_it(tmp_path: Path) -> None:
     with server(tmp_path, 3, feature_level_max=3) as agent:
         agent.client.kv_put("before", b"")
-        with pytest.raises(ApiError, match=r"server test-node is too old .* feature level 4"):
+        with pytest.raises(ApiError, match=rf"test-node is too old .* level {NEWEST.level}"):
             agent.client.put("/v1/snapshot", body=NEWEST.archive())
         assert agent.client.kv_get("before") is not None
         fitting = next(each for each in VERSIONS.values() if each.level == 3)
