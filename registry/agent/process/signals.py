@@ -51,6 +51,13 @@ class EarlySignals:
                 signal.signal(number, handler)
 
 
+def ignore_reloads() -> None:
+    """Keep SIGHUP from replacing the exit status: the interpreter drops handlers as it ends."""
+    for number in HANDLED:
+        if number not in STOPPING:
+            signal.signal(number, signal.SIG_IGN)
+
+
 def handle_signals(
     handlers: Mapping[int, Callable[[], object]], pending: Sequence[int] = ()
 ) -> None:

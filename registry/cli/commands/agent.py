@@ -20,7 +20,7 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from registry.agent.process.signals import EarlySignals
+from registry.agent.process.signals import EarlySignals, ignore_reloads
 from registry.cli.command import CommandError, Invocation, command
 from registry.errors import ConfigError, RegistryError
 from registry.goflags import HelpWanted
@@ -93,6 +93,7 @@ def _end_quickly(status_of_run: list[int]) -> None:
             with suppress(OSError):
                 stream.flush()
         os._exit(status_of_run[0])
+    ignore_reloads()
     from registry.config.files import wait_for_watching_threads
 
     wait_for_watching_threads()
