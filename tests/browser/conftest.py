@@ -35,7 +35,7 @@ addEventListener("securitypolicyviolation", (event) =>
 
 #: The API returns this status for objects that do not exist yet, and browsers log each such
 #: response.
-NONE_YET = re.compile(r"status of 404 .*/v1/(kv|coordinate/node)/")
+NONE_YET = re.compile(r"status of 404 .*/v1/(kv|coordinate/node)(/|%2F)")
 
 
 @pytest.fixture(scope="package")

@@ -6,13 +6,16 @@ host, or open a dialog, and each of these fails a test.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
 from registry.client import key_path
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
+from support.hostile_names import HOSTILE_NAMES
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -76,3 +79,69 @@ def test_the_palette_shows_markup_as_text(page: Page) -> None:
     page.keyboard.type("<img")
     expect(page.get_by_role("dialog").get_by_text(MARKUP).first).to_be_visible()
     expect(page.locator("img")).to_have_count(0)
+
+
+def test_a_key_is_shown_and_deleted_whatever_its_name(page: Page, agent: AgentProcess) -> None:
+    client = agent.client
+    client.kv_put("victim", b"safe")
+    for name in (each for each in HOSTILE_NAMES if not each.endswith("/")):  # that is a folder
+        client.put("/v1/txn", json_body=[{"KV": {"Verb": "set", "Key": name, "Value": "b3du"}}])
+        page.goto(key_path("kv", name))
+        expect(page.get_by_role("main").get_by_text("own", exact=True).last).to_be_visible()
+        page.get_by_role("button", name="Delete").click()
+        page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+        expect(page.get_by_role("dialog")).to_be_hidden()
+        assert (client.kv_get(name), client.kv_get("victim")) == (None, b"safe")
+    client.kv_delete("victim")
+
+
+def test_removing_a_member_changes_no_key(page: Page, agent: AgentProcess, tmp_path: Path) -> None:
+    client, name = agent.client, "../../kv/prod/db"
+
+    def status() -> int | None:
+        members = client.get("/v1/agent/members").json()
+        return next((each["Status"] for each in members if each["Name"] == name), None)
+
+    client.kv_put("prod/db", b"safe")
+    join = f"-join=127.0.0.1:{agent.ports['serf_lan']}"
+    with AgentProcess(tmp_path, arguments=(join,), name=name) as member:
+        wait_until(lambda: status() == 1, "the member")
+        member.kill()
+        wait_until(lambda: status() == 4, "the member's failure")
+    page.goto("cluster")
+    page.get_by_role("button", name="Remove").click()
+    page.get_by_role("dialog").get_by_role("button", name="Remove").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert client.kv_get("prod/db") == b"safe"
+    wait_until(lambda: status() == 3, "the member's removal")
+    client.kv_delete("prod/db")
+
+
+def test_the_copied_curl_command_is_only_that(
+    open_window: Callable[..., Page], agent: AgentProcess
+) -> None:
+    name = "../x'&id&'"
+    agent.client.put("/v1/agent/service/register", json_body={"Name": name})
+    page = open_window(permissions=["clipboard-read", "clipboard-write"])
+    page.goto("services")
+    page.get_by_role("link", name=name).click()
+    page.get_by_role("button", name="curl").click()
+    command = page.evaluate("navigator.clipboard.readText()")
+    assert command.count("'") == 2
+    _, url = shlex.split(command)
+    assert page.request.get(url).json()[0]["Service"]["Service"] == name
+    agent.client.put(key_path("/v1/agent/service/deregister", name))
+
+
+def test_an_agent_that_blocks_its_keys_shows_the_rest(
+    open_window: Callable[..., Page], problems: list[str], tmp_path: Path
+) -> None:
+    config: dict[str, object] = {"http_config": {"block_endpoints": ["/v1/kv"]}}
+    with AgentProcess(tmp_path, arguments=("-dev", "-ui"), config=config) as agent:
+        agent.client.put("/v1/agent/check/register", json_body={"Name": "broken", "TTL": "1h"})
+        page = open_window(agent)
+        page.goto("overview")
+        expect(page.get_by_text("Live", exact=True)).to_be_visible()
+        expect(page.get_by_role("main").get_by_text("broken").first).to_be_visible()
+        page.goto("about:blank")
+    problems[:] = [each for each in problems if "403" not in each]

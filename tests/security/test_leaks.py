@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
@@ -18,8 +19,9 @@ from registry.state.key_listings import KvKeys
 from registry.state.kv import KvGet, KvSet
 from registry.testing.process import wait_until
 from support.campaign import size
+from support.leaks.canaries import SHOWN_BY, fill
 from support.leaks.cluster import MASTER, guarded_cluster
-from support.leaks.search import ALL_ROWS, LeakSearch
+from support.leaks.search import ALL_ROWS, LeakSearch, canaries_in
 from support.seeds import seed_from
 
 REQUESTS = size(300, 20_000)
@@ -57,6 +59,27 @@ def test_weak_tokens_learn_and_change_nothing(search: LeakSearch, root: Path) ->
     audit = (root / "audit.json").read_text().splitlines()
     assert audit
     assert not list(filter(search.has_secret, audit))[:3]
+
+
+@pytest.mark.parametrize("detour", ["own/../", "own%2F..%2F", "own/%2e%2e/", "own//../../", "/"])
+def test_a_name_that_starts_in_the_own_prefix_reaches_nothing_else(
+    search: LeakSearch, detour: str
+) -> None:
+    agent, site = search.agents[0], search.sites[0][0]
+    kinds = ("key", "service", "node", "session", "query", "event")
+    token = agent.token_with(
+        "\n".join(f'{each}_prefix "own" {{ policy = "write" }}' for each in kinds)
+    )
+    before, names = search.state(), "|".join(SHOWN_BY)
+    for row in ALL_ROWS:
+        line, found = re.subn(rf"(?<=[/:=])(?=<({names})>)", detour, row.line, count=1)
+        # These would create objects in the own prefix.
+        if found and not line.startswith(("PUT /v1/kv/", "PUT /v1/event/")):
+            reply = agent.send(fill(line, site), fill(row.body, site), token)
+            sent = canaries_in(fill([line, row.body], site))
+            assert reply.status != 301 or not row.writes, line
+            assert canaries_in(reply.text) <= sent, line
+    assert search.state() == before
 
 
 def _is_last_handler(search: LeakSearch) -> bool:

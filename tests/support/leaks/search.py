@@ -87,7 +87,7 @@ class LeakSearch(logging.Handler):
         """Send this number of requests. Returns an example for each kind of leak."""
         found: dict[str, str] = {}
         queue = self._shuffled(rows)
-        before = self._state()
+        before = self.state()
         for sent in range(0, requests, REQUESTS_PER_TOKEN):
             rules = self._rules()
             token = self._token(rules)
@@ -97,7 +97,7 @@ class LeakSearch(logging.Handler):
                     found.setdefault(f"{what}: {row.line} {row.body}", f"{detail} {rules}")
             self._delete(token)
             found.update(self._logged_secrets())
-        for path, text in self._state().items():
+        for path, text in self.state().items():
             if text != before[path]:
                 found[f"changed: {path}"] = f"{before[path]} -> {text}"
         return found
@@ -151,7 +151,7 @@ class LeakSearch(logging.Handler):
             for policy in own["Policies"]:
                 self.agents[0].do(f"DELETE /v1/acl/policy/{policy['ID']}")
 
-    def _state(self) -> dict[str, str]:
+    def state(self) -> dict[str, str]:
         asked = [(self.agents[0], path) for path in _STATE]
         asked += [
             (each, f"agent/{path}") for each in self.agents for path in ("services", "checks")

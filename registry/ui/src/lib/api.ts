@@ -3,7 +3,10 @@
 import { untrack } from "svelte";
 import { denialOf } from "./access/denials";
 import { Identity, identity, switchTo } from "./access/identity.svelte";
+import { escaped } from "./paths";
 import { router } from "./router.svelte";
+
+export { path } from "./paths";
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -46,16 +49,11 @@ export function signOut(): void {
   router.go(router.to("overview"), { replace: true });
 }
 
-/** Encodes path segments for a URL. Slashes inside a key are kept. */
-export function path(...segments: string[]): string {
-  return segments.map((each) => each.split("/").map(encodeURIComponent).join("/")).join("/");
-}
-
 export function address(target: string, query: Query = {}): string {
   const pairs = Object.entries(query).filter(([, value]) => value !== undefined && value !== false);
   const text = pairs
     .map(([name, value]) =>
-      value === true ? name : `${name}=${encodeURIComponent(String(value))}`,
+      value === true ? name : `${name}=${escaped(String(value))}`,
     )
     .join("&");
   return text ? `${target}${target.includes("?") ? "&" : "?"}${text}` : target;

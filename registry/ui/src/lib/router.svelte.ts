@@ -1,5 +1,7 @@
 /** The router: `/ui/DATACENTER/PAGE/NAME?filters`. The URL holds the whole view, so it can be shared. */
 
+import { path } from "./paths";
+
 const base = new URL(document.baseURI).pathname;
 
 export interface Place {
@@ -13,7 +15,7 @@ export interface Place {
 
 function read(): Place {
   const rest = location.pathname.startsWith(base) ? location.pathname.slice(base.length) : "";
-  const [datacenter = "", page = "", ...name] = rest.split("/").map(decode);
+  const [datacenter = "", page = "", ...name] = decode(rest).split("/");
   return { datacenter, page, name: name.join("/"), query: new URLSearchParams(location.search) };
 }
 
@@ -35,9 +37,9 @@ class Router {
 
   /** Returns the URL of a page, by default in the current datacenter. */
   to(page: string, name = "", query: Record<string, string> = {}, datacenter = ""): string {
-    const segments = [datacenter || this.place.datacenter, page, ...(name ? name.split("/") : [])];
+    const names = [datacenter || this.place.datacenter, page, ...(name ? [name] : [])];
     const text = new URLSearchParams(query).toString();
-    return base + segments.map(encodeURIComponent).join("/") + (text ? `?${text}` : "");
+    return path(base.slice(0, -1), ...names) + (text ? `?${text}` : "");
   }
 
   go(address: string, { replace = false } = {}): void {

@@ -6,7 +6,7 @@
 
 import { SvelteMap } from "svelte/reactivity";
 import { loadRights } from "./access/rights";
-import { request } from "./api";
+import { isDenied, request } from "./api";
 import { keepCurrent, type Report } from "./connection.svelte";
 import { router } from "./router.svelte";
 
@@ -96,10 +96,17 @@ class Reader {
 
   /** Reads until the connection ends, and then throws. */
   async read(signal: AbortSignal, report: Report): Promise<void> {
-    const topics = [...this.topics.keys()].map((topic) => `topic=${encodeURIComponent(topic)}`);
     const query = { dc: this.datacenter || undefined, index: this.#id ? undefined : this.options.index };
     const headers: HeadersInit = this.#id ? { "Last-Event-ID": this.#id } : {};
-    const response = await request("GET", `/v1/stream?${topics.join("&")}`, query, { signal, headers });
+    const open = (topics: string[]) =>
+      request("GET", `/v1/stream?${topics.map((each) => `topic=${encodeURIComponent(each)}`).join("&")}`, query, { signal, headers });
+    const topics = [...this.topics.keys()];
+    const response = await open(topics).catch((error: unknown) => {
+      // An agent that blocks its keys still shows the rest of a page.
+      const others = topics.filter((each) => each !== "names:" && each !== "locks");
+      if (!isDenied(error) || !error.message.includes("blocked") || !others.length) throw error;
+      return open(others);
+    });
     this.#isNew = true;
     if (!response.body) throw new Error("the agent sent nothing");
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();

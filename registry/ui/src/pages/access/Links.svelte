@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get } from "../../lib/api";
+  import { get, path } from "../../lib/api";
   import { collator } from "../../lib/shown";
   import type { Link } from "./objects";
   import { t } from "./words";
@@ -25,7 +25,7 @@
 <fieldset>
   <legend>{t(kind)}</legend>
   <div>
-    {#await get<Link[]>(`/v1/acl/${kind}`) then { value }}
+    {#await get<Link[]>(path("/v1/acl", kind)) then { value }}
       {#if value.length > SHORT}<input type="search" placeholder={t("search")} aria-label={t("search")} bind:value={filter} />{/if}
       {#each matching(value) as link (link.ID)}
         <label class="choice"><input type="checkbox" checked={has(link.ID)} onchange={() => toggle(link)} />{link.Name}</label>

@@ -1,11 +1,11 @@
 import { loadRights } from "../../lib/access/rights";
-import { get, type Answer } from "../../lib/api";
+import { get, path, type Answer } from "../../lib/api";
 import { Latest } from "../../lib/connection.svelte";
 
 /** Follows an ACL endpoint with blocking reads. Each change may also alter the caller's rights. */
 export const followAcl = <T>(target: string): Latest<Answer<T>> =>
   new Latest<Answer<T>>(async (signal, last) => {
-    const answer = await get<T>(`/v1/acl/${target}`, { index: last?.index }, { signal });
+    const answer = await get<T>(path("/v1/acl", target), { index: last?.index }, { signal });
     if (last) void loadRights();
     return answer;
   }, PAUSE_MS);

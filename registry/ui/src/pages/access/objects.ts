@@ -2,7 +2,7 @@
 
 import { identity } from "../../lib/access/identity.svelte";
 import { ownRights } from "../../lib/access/rights";
-import { get, send } from "../../lib/api";
+import { get, path, send } from "../../lib/api";
 import { t } from "./words";
 
 const SINGULAR = { tokens: "token", policies: "policy", roles: "role" };
@@ -45,7 +45,7 @@ export const isBuiltIn = (item: AclObject): boolean => /^[0-]{35}[12]$/.test(idO
 export const mayWrite = (): boolean =>
   ownRights()?.Rules.some((rule) => rule.Resource === "acl" && rule.Access === "write") ?? true;
 
-const urlOf = (kind: Kind, id: string) => `/v1/acl/${SINGULAR[kind]}${id && `/${encodeURIComponent(id)}`}`;
+const urlOf = (kind: Kind, id: string) => path("/v1/acl", SINGULAR[kind], ...(id ? [id] : []));
 
 /** Drops the secret of a token, so that no page holds it before the user asks. */
 export async function read(kind: Kind, id: string): Promise<AclObject> {

@@ -36,7 +36,7 @@
   let isAsking = $state(false);
 
   async function remove(): Promise<void> {
-    await send("PUT", `/v1/agent/force-leave/${path(leaver)}`);
+    await send("PUT", path("/v1/agent/force-leave", leaver));
     await onChange();
   }
 </script>

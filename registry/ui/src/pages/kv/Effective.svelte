@@ -70,7 +70,7 @@
     if (!app || isMasked) return;
     const abort = new AbortController();
     const query = { format, profile: profile || undefined };
-    request("GET", `/v1/appconfig/${path(app)}`, query, { signal: abort.signal })
+    request("GET", path("/v1/appconfig", app), query, { signal: abort.signal })
       .then((response) => response.text())
       .then((answer) => {
         text = format === "json" ? JSON.stringify(JSON.parse(answer), null, 2) : answer;

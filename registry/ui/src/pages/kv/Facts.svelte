@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { get } from "../../lib/api";
+  import { get, path } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { bytes } from "../../lib/shown";
   import { changedAt } from "../../lib/times";
@@ -48,7 +48,7 @@
     session = undefined;
     if (!entry.Session) return;
     // If the request fails, only the session ID is shown.
-    get<Session[]>(`/v1/session/info/${entry.Session}`).then(({ value }) => (session = value[0]), () => {});
+    get<Session[]>(path("/v1/session/info", entry.Session)).then(({ value }) => (session = value[0]), () => {});
   });
 
   $effect(() => {

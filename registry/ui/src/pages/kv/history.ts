@@ -24,7 +24,7 @@ const PAUSE_MS = 200;
 
 /** Newest first. Waits for the version of `index`, but not longer than two seconds. */
 export async function versionsOf(key: string, index: number, limit = VERSIONS_MAX): Promise<Version[]> {
-  const target = `/v1/history/${path(key)}`;
+  const target = path("/v1/history", key);
   for (let tries = 1; ; tries++) {
     const { Versions } = (await get<{ Versions: Version[] }>(target, { limit })).value;
     if ((Versions[0]?.Index ?? 0) >= index || tries === TRIES_MAX) return Versions;
@@ -35,4 +35,4 @@ export async function versionsOf(key: string, index: number, limit = VERSIONS_MA
 export const authorOf = (version: Version): string => version.Identity || version.Client;
 
 export const restore = (key: string, index: number, reason: string): Promise<unknown> =>
-  send("PUT", `/v1/history-rollback/${path(key)}`, { to: index, reason: reason || undefined });
+  send("PUT", path("/v1/history-rollback", key), { to: index, reason: reason || undefined });

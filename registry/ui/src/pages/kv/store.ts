@@ -2,7 +2,6 @@
 
 import { neededText } from "../../lib/access/denials";
 import { ApiError, path, request, type Query } from "../../lib/api";
-import { words } from "../../lib/words";
 
 export interface Entry {
   Key: string;
@@ -34,19 +33,10 @@ export const OPERATIONS_MAX = 64;
 const NOT_FOUND = 404;
 const CONFLICT = 409;
 
-const t = words(
-  { dots: "A browser cannot ask for {key}: use the command line" },
-  { dots: "浏览器无法访问 {key}，请使用命令行" },
-);
-
 const decode = (text: string) => JSON.parse(text.replace(/"Flags": ?(\d{16,})/g, '"Flags":"$1"'));
 const encode = (value: unknown) => JSON.stringify(value).replace(/"Flags":"(\d+)"/g, '"Flags":$1');
 
-/** Returns the key's URL. Throws for `.` and `..` segments, which browsers remove from paths. */
-function place(key: string): string {
-  if (/(^|\/)\.\.?(\/|$)/.test(key)) throw new ApiError(0, t("dots", { key }));
-  return `/v1/kv/${path(key)}`;
-}
+const place = (key: string): string => path("/v1/kv", key);
 
 async function find<T>(key: string, query: Query, none: T): Promise<T> {
   try {

@@ -2,7 +2,7 @@
 
 import { untrack } from "svelte";
 import { SvelteMap } from "svelte/reactivity";
-import { ApiError, get, isDenied } from "../../lib/api";
+import { ApiError, get, isDenied, path } from "../../lib/api";
 import { connection } from "../../lib/connection.svelte";
 import { grouped } from "../../lib/groups";
 import { askEngine, type LogStatus } from "../../lib/log";
@@ -113,7 +113,7 @@ export class Now {
 
   async #load(): Promise<void> {
     this.#fresh.clear();
-    const ask = (state: string) => get<Check[]>(`/v1/health/state/${state}`);
+    const ask = (state: string) => get<Check[]>(path("/v1/health/state", state));
     const found = await Promise.all([ask("critical"), ask("warning")]).catch(() => null);
     if (!found) return; // the stream reports the error
     const byNode = grouped(found.flatMap(({ value }) => value), (check) => check.Node.toLowerCase());

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { send } from "../../lib/api";
+  import { path, send } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { changedAt } from "../../lib/times";
   import Ago from "../../parts/Ago.svelte";
@@ -25,7 +25,7 @@
   const close = () => router.filter("session", "");
 
   async function end(): Promise<void> {
-    await send("PUT", `/v1/session/destroy/${session.ID}`);
+    await send("PUT", path("/v1/session/destroy", session.ID));
     close();
   }
 </script>
