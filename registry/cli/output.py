@@ -4,14 +4,31 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import sys
 from collections.abc import Sequence
 
 from registry.urls import with_shown_urls
 
+#: Control characters, except tabs, line ends and the sequences that only set a color.
+_CONTROL = re.compile(r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+
+def _harmless(text: str) -> str:
+    """Escape what a terminal would execute. Names and values come from other users."""
+    return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
+
+
+class _Terminal(io.TextIOWrapper):
+    def write(self, text: str) -> int:
+        super().write(_harmless(text))
+        return len(text)
+
 
 def write_utf8() -> None:
     """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
+    if type(sys.stdout) is io.TextIOWrapper and sys.stdout.isatty():
+        sys.stdout = _Terminal(sys.stdout.buffer, line_buffering=True)
     if vars(sys)["stdout"] is None:  # it is closed, and `print` would silently do nothing
         sys.stdout = open(os.open(os.devnull, os.O_RDONLY), "w")  # noqa: SIM115 - writes fail
     for stream in (sys.stdout, sys.stderr):
@@ -30,8 +47,10 @@ def say_outline(text: str) -> None:
 
 
 def say_bytes(data: bytes) -> None:
-    """Print a value unchanged, followed by a line end. It need not be text."""
+    """Print a value, unchanged except on a terminal, followed by a line end."""
     sys.stdout.flush()
+    if sys.stdout.isatty():
+        data = _harmless(data.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
     sys.stdout.buffer.write(data)
     # Unbuffered output may have taken only a part. The next write then raises the error.
     sys.stdout.buffer.write(b"\n")
@@ -46,8 +65,8 @@ def drop_output() -> None:
 def warn(text: str) -> None:
     """Print a message on standard error; in red on a terminal, unless NO_COLOR is set."""
     text = with_shown_urls(text)
-    if sys.stderr.isatty() and "NO_COLOR" not in os.environ:
-        text = f"\033[31m{text}\033[0m"
+    if sys.stderr.isatty():
+        text = _harmless(text) if "NO_COLOR" in os.environ else f"\033[31m{_harmless(text)}\033[0m"
     print(text, file=sys.stderr)
 
 

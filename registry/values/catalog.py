@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -197,3 +197,7 @@ def _metadata_pair_error(key: str, value: str, allow_reserved: bool) -> str | No
     if len(value.encode(errors="replace")) > META_VALUE_LENGTH_MAX:
         return f"Value is too long (limit: {META_VALUE_LENGTH_MAX} characters)"
     return None
+
+
+#: Returns the lower-case form by which names and ids are compared.
+fold: Callable[[str], str] = str.lower

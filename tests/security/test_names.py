@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
@@ -14,6 +16,7 @@ from registry.client import Client, key_path
 from registry.testing.agent_thread import agent_thread
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
+from support.closed_agent import ROOT, closed_agent
 from support.hostile_names import HOSTILE_NAMES
 
 each_name = pytest.mark.parametrize("name", HOSTILE_NAMES)
@@ -177,3 +180,67 @@ def test_nodes_queries_and_entries_are_reached(client: Client, name: str) -> Non
     assert client.get(entry).json()["Name"] == name
     assert main(["config", "delete", "-kind=service-defaults", f"-name={name}"]) == 0
     assert client.get(entry, accept=(404,))
+
+
+def test_agent_and_catalog_agree_that_the_case_of_an_id_does_not_matter(client: Client) -> None:
+    def ports() -> tuple[list[int], list[int]]:
+        local = client.get("/v1/agent/services").json().values()
+        listed = client.get("/v1/catalog/service/shop").json()
+        return [each["Port"] for each in local], [each["ServicePort"] for each in listed]
+
+    for port, service_id in enumerate(("Shop-1", "shop-1")):
+        service = {"ID": service_id, "Name": "Shop", "Port": port, "Check": {"TTL": "1h"}}
+        client.put("/v1/agent/service/register", json_body=service)
+    assert ports() == ([1], [1])
+    for check_id in ("disk", "DISK"):
+        check = {"Name": check_id, "ServiceID": "SHOP-1", "TTL": "1h"}
+        client.put("/v1/agent/check/register", json_body=check)
+    assert set(client.get("/v1/agent/checks").json()) == {"service:Shop-1", "disk"}
+    client.put("/v1/agent/check/pass/SERVICE:shop-1")
+    client.put("/v1/agent/check/deregister/Disk")
+    assert client.get("/v1/agent/health/service/name/shop").status == 200
+    assert client.get("/v1/agent/service/SHOP-1").json()["ID"] == "Shop-1"
+    client.put("/v1/agent/service/deregister/SHOP-1")
+    assert ports() == ([], [])
+
+
+async def test_another_spelling_does_not_take_over_a_foreign_id() -> None:
+    async with closed_agent({}, {"agent": ROOT}) as agent:
+        token = await agent.grant("service:mine:write")
+        register = "PUT /v1/agent/service/register"
+        theirs = {"ID": "db", "Name": "db", "Check": {"CheckID": "up", "TTL": "1h"}}
+        assert (await agent.ask(ROOT, register, theirs)).status_code == 200
+        for more in ({"ID": "DB"}, {"Check": {"CheckID": "UP", "TTL": "1h"}}):
+            assert (await agent.ask(token, register, {"Name": "mine", **more})).status_code == 403
+        for path in ("service/deregister/DB", "check/deregister/UP", "check/pass/UP"):
+            assert await agent.status(token, f"PUT /v1/agent/{path}") == 403
+
+
+def test_an_empty_name_does_not_select_the_whole_node(client: Client) -> None:
+    client.put("/v1/catalog/register", json_body={"Node": "kept", "Address": "10.0.0.1"})
+    assert send(client, "PUT", "/v1/internal/ui/remove?node=kept&service=")[0] == 400
+    assert client.get("/v1/catalog/node/kept").json()
+    assert main(["maint", "-enable", "-service="]) == 1
+    assert client.get("/v1/agent/checks").json() == {}
+
+
+def test_a_tree_without_a_key_is_not_deleted(client: Client) -> None:
+    assert send(client, "PUT", "/v1/txn", b'[{"KV": {"Verb": "delete-tree"}}]')[0] == 400
+
+
+@pytest.mark.parametrize("command", ["kv get -keys", "kv get -recurse", "catalog nodes"])
+def test_a_name_cannot_control_the_terminal(
+    client: Client, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Terminal(io.BytesIO):
+        def isatty(self) -> bool:
+            return True
+
+    name = "x\x1b]52;c;aGk=\x07\r\x9b2J"
+    put_by_body(client, name)
+    client.put("/v1/catalog/register", json_body={"Node": name, "Address": "10.0.0.1"})
+    original = io.TextIOWrapper(terminal := Terminal())
+    monkeypatch.setattr(sys, "stdout", original)
+    assert main(command.split()) == 0
+    sys.stdout.flush()
+    assert rb"x\x1b]52;c;aGk=\x07\x0d\x9b2J" in terminal.getvalue()

@@ -29,14 +29,14 @@ class LocalRights:
 
     def validate_service(self, service_id: str, access: str) -> None:
         """With access control on, an unknown id raises `Rejected`, as in Consul."""
-        if service_id in self._local.services:
+        if self._local.service(service_id):
             self._validate_owner(service_id, access)
         elif self._rights is not ALL_RIGHTS:
             raise Rejected(f"Unknown service {{{quote(service_id)} {{}}}}")
 
     def validate_check_change(self, check_id: str) -> None:
         """With access control on, an unknown id raises `Rejected`, as in Consul."""
-        if check := self._local.checks.get(check_id):
+        if check := self._local.check(check_id):
             self._validate_owner(check.service_id, "write")
         elif self._rights is not ALL_RIGHTS:
             raise Rejected(f"Unknown check {quote(check_id)}")
@@ -47,7 +47,7 @@ class LocalRights:
         if self._rights.observes and any(check.args for check in service_checks(service)):
             self._enforced().validate_new_service(service)
         self._rights.validate("service", service.name, "write")
-        if (service_id := service.id or service.name) in self._local.services:
+        if self._local.service(service_id := service.id or service.name):
             self._validate_owner(service_id, "write")
         if destination := (service.proxy or {}).get("DestinationServiceName"):
             self._rights.validate("service", str(destination), "write")
@@ -75,7 +75,7 @@ class LocalRights:
 
     def _validate_check_id(self, check: CheckDefinition) -> None:
         check_id = check.id or check.name
-        if check_id in self._local.checks:
+        if self._local.check(check_id):
             self.validate_check_change(check_id)
         folded = check_id.lower()  # as the catalog compares ids
         # A check with such an id would hide the node's failure, or block another's maintenance.
@@ -86,7 +86,8 @@ class LocalRights:
     def _need(self, service_id: str, access: str) -> Need:
         if not service_id:
             return Need("node", self._local.node_name, access)
-        return Need("service", self._local.services[service_id].definition.name, access)
+        service = self._local.services[self._local.service_ids.of(service_id)]
+        return Need("service", service.definition.name, access)
 
     def _validate_owner(self, service_id: str, access: str) -> None:
         """Validate the right on a service, or on the node if `service_id` is ""."""

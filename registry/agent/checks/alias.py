@@ -22,7 +22,7 @@ from registry.agent.local.records import LocalCheck
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import CheckField, CheckResult, CheckType
 from registry.state.base import ReadOptions
-from registry.values.catalog import CRITICAL, PASSING, WARNING, Check
+from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, fold
 from registry.values.retries import retry_pause_s
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class AliasRunner(BoundRunner):
 
     def _local_result(self, rights: Rights) -> CheckResult:
         local, node = self.context.local, self.context.node_name
-        service = local.services.get(self.definition.alias_service)
+        service = local.service(self.definition.alias_service)
         exists = service is not None and rights.allows("service", service.definition.name, "read")
         sees_node = rights.allows("node", node, "read")
         checks = (each for each in local.check_views().values() if each.service_id or sees_node)
@@ -112,9 +112,9 @@ class AliasRunner(BoundRunner):
         answer = await (agent or self.context.backend).read(NodeHealth(node=node), options)
         if agent and not answer.value:  # a hidden node has no failing checks, and would pass
             (await agent.rights()).validate("node", node, "read")
-        services = [service.id for found in answer.value for service in found.services]
+        services = [fold(service.id) for found in answer.value for service in found.services]
         checks = (check for found in answer.value for check in found.checks)
-        exists = self.definition.alias_service in ("", *services)
+        exists = fold(self.definition.alias_service) in ("", *services)
         return answer.index, self._result(node, checks, exists=exists)
 
     def _result(
@@ -129,7 +129,9 @@ class AliasRunner(BoundRunner):
         # critical forever.
         own = self.context.check_id if node == self.context.node_name else ""
         others = (check for check in checks if check.check_id != own)
-        return worst([check for check in others if check.service_id in ("", service_id)])
+        return worst(
+            [check for check in others if fold(check.service_id) in ("", fold(service_id))]
+        )
 
 
 def worst(checks: list[LocalCheck | Check]) -> CheckResult:

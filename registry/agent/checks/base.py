@@ -49,8 +49,7 @@ Report = Callable[[CheckResult], None]
 class LocalView(Protocol):
     """The services and checks of this node, as far as runners can read them."""
 
-    services: dict[str, LocalService]
-
+    def service(self, service_id: str) -> LocalService | None: ...
     def check_views(self) -> Mapping[str, LocalCheck]: ...
     def waiting(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for changes of the service, its checks, and the checks of the node."""

@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from registry.agent.local.persistence import Persistence, StoredCheck, StoredService, encode_change
 from registry.agent.local.record_file import EncodedRecords
 from registry.agent.local.records import LocalCheck
+from registry.values.catalog import fold
 
 #: Changes in one group. They are planned in one turn of the event loop, and installed in another.
 GROUP_MAX = 32
@@ -65,12 +66,12 @@ class ChangeQueue:
     def __init__(
         self,
         persistence: Persistence,
-        checks: Mapping[str, LocalCheck],
+        find_check: Callable[[str], LocalCheck | None],
         install: Callable[[LocalChange], None],
     ) -> None:
         #: Held while a group runs. Hold it to change the records in another way.
         self.lock = asyncio.Lock()
-        self._persistence, self._checks, self._install = persistence, checks, install
+        self._persistence, self._find_check, self._install = persistence, find_check, install
         self._requests: deque[_Request] = deque()
 
     async def submit(
@@ -113,9 +114,9 @@ class ChangeQueue:
         records = [("service", request.service_id)] if request.service_id else []
         for check_id in request.check_ids:
             records.append(("check", check_id))
-            if (check := self._checks.get(check_id)) and check.service_id:
+            if (check := self._find_check(check_id)) and check.service_id:
                 records.append(("service", check.service_id))
-        return records
+        return [(kind, fold(name)) for kind, name in records]
 
     async def _run(self, group: list[_Request]) -> None:
         """Plan, store and install a group. Each error is raised by the caller that it concerns."""

@@ -41,6 +41,7 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.local.reaper import reap
 from registry.agent.local.records import FROM_API, FROM_FILE, LocalCheck, LocalService
+from registry.agent.local.spellings import Spellings
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
@@ -48,7 +49,7 @@ from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult
 from registry.state.topics import TopicHub, Waiter
 from registry.urls import with_shown_urls
-from registry.values.catalog import CRITICAL
+from registry.values.catalog import CRITICAL, fold
 from registry.values.durations import SECOND
 from registry.values.quote import quote
 
@@ -110,6 +111,8 @@ class LocalState:
         #: The records by id; read-only for callers.
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
+        #: The methods that take an id from a client accept it in any case.
+        self.service_ids, self.check_ids = Spellings(self.services), Spellings(self.checks)
         #: What the catalog does not have yet, so that a sync costs what changed, not what exists.
         #: Anti-entropy removes an entry after it has written it.
         self.unsynced_services: dict[str, LocalService] = {}
@@ -132,7 +135,7 @@ class LocalState:
         self._backend = backend
         self._persistence = Persistence(data_dir, keeps_old_files=not config.allows_level(4))
         self._scheduler = CheckScheduler()
-        self._changes = ChangeQueue(self._persistence, self.checks, self._install)
+        self._changes = ChangeQueue(self._persistence, self.check, self._install)
         self._starts = StartQueue(self.clock, self.chance)
         self._states = CheckStates(data_dir, self.checks, self.clock)
         #: The states from before a restart, until their checks are restored.
@@ -149,6 +152,12 @@ class LocalState:
             tags.setdefault(service.definition.name, []).extend(service.definition.tags)
         return tags
 
+    def service(self, service_id: str) -> LocalService | None:
+        return self.services.get(self.service_ids.of(service_id))
+
+    def check(self, check_id: str) -> LocalCheck | None:
+        return self.checks.get(self.check_ids.of(check_id))
+
     def checks_of(self, service_id: str, *, with_node: bool = False) -> list[LocalCheck]:
         """Return the service's checks, and with `with_node` also those of the node."""
         own = list(self._checks_by_service.get(service_id, {}).values())
@@ -159,12 +168,12 @@ class LocalState:
 
     def waiting(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for changes of the service, its checks, and the checks of the node."""
-        topics = (("service", service_id), ("checks", service_id), ("checks", ""))
+        topics = (("service", fold(service_id)), ("checks", fold(service_id)), ("checks", ""))
         return self._topics.waiting(topics)
 
     def waiting_for_service(self, service_id: str) -> AbstractContextManager[Waiter]:
         """Return a waiter for the service: its registration, removal, or a changed definition."""
-        return self._topics.waiting((("service", service_id),))
+        return self._topics.waiting((("service", fold(service_id)),))
 
     # Start and stop
 
@@ -256,18 +265,21 @@ class LocalState:
         machine. Raises `Rejected` or `DefinitionRefused` if a definition is invalid, and
         `StorageError` if it cannot be stored; then nothing has changed.
         """
-        service, given = complete_service(definition), service_checks(definition)
-        ids = {check.id for check in given}
+        sent = service_checks(definition)
 
         def plan() -> LocalChange:
             authorize()
+            (service,), given = self._respelled([complete_service(definition)], sent)
+            ids = {check.id for check in given}
             old = self._checks_by_service.get(service.id, {}) if replace_checks else {}
             stale = [each for each in old if each not in ids and not is_maintenance_id(each)]
             stored = StoredService(service=service, client=client)
             checks = list(map(self._prepare, given))
             return LocalChange(service=stored, checks=checks, removed_checks=stale)
 
-        await self._changes.submit(plan, service.id, *ids)
+        await self._changes.submit(
+            plan, definition.id or definition.name, *(each.id for each in sent)
+        )
 
     async def remove_service(
         self, service_id: str, token: str = "", authorize: _Authorize = _allow
@@ -278,9 +290,9 @@ class LocalState:
             authorize()
             if not service_id:
                 raise Rejected("ServiceID missing")
-            if service_id in self.services:
-                checks = [check.check_id for check in self.checks_of(service_id)]
-                return LocalChange(removed_service=service_id, removed_checks=checks, token=token)
+            if (known := self.service_ids.of(service_id)) in self.services:
+                checks = [check.check_id for check in self.checks_of(known)]
+                return LocalChange(removed_service=known, removed_checks=checks, token=token)
             logger.warning("Failed to deregister service, it is not there: service=%s", service_id)
             return None
 
@@ -291,11 +303,30 @@ class LocalState:
 
         def plan() -> LocalChange:
             authorize()
-            check = self._prepare(definition)
+            _, (given,) = self._respelled([], [definition])
+            check = self._prepare(given)
             self.validate_owner(check.service_id)
             return LocalChange(checks=[check])
 
         await self._changes.submit(plan, definition.service_id, definition.id or definition.name)
+
+    def _respelled(
+        self, services: Iterable[ServiceDefinition], checks: Iterable[CheckDefinition]
+    ) -> tuple[list[ServiceDefinition], list[CheckDefinition]]:
+        """Return the definitions with each id spelled as in its record, or as at its first use."""
+        first: dict[tuple[Spellings, str], str] = {}
+
+        def spelled(ids: Spellings, given: str) -> str:
+            return first.setdefault((ids, fold(given)), ids.of(given))
+
+        return [replace(each, id=spelled(self.service_ids, each.id)) for each in services], [
+            replace(
+                each,
+                id=spelled(self.check_ids, each.id or each.name),
+                service_id=spelled(self.service_ids, each.service_id),
+            )
+            for each in checks
+        ]
 
     def _prepare(self, definition: CheckDefinition) -> LocalCheck:
         complete = complete_check(definition, self.config)
@@ -303,7 +334,7 @@ class LocalState:
 
     def validate_owner(self, service_id: str) -> None:
         """Raise `Rejected` if a check cannot belong to this service; "" means the node."""
-        if service_id and service_id not in self.services:
+        if service_id and self.service(service_id) is None:
             raise Rejected(f"ServiceID {quote(service_id)} does not exist")
 
     async def remove_check(
@@ -320,8 +351,8 @@ class LocalState:
         return await self._changes.submit(plan, "", check_id)
 
     def _check_removal(self, check_id: str, token: str) -> LocalChange | None:
-        exists = check_id in self.checks
-        return LocalChange(removed_checks=[check_id], token=token) if exists else None
+        check = self.check(check_id)
+        return LocalChange(removed_checks=[check.check_id], token=token) if check else None
 
     async def enter_maintenance(
         self,
@@ -335,13 +366,14 @@ class LocalState:
 
         Repeated calls have no effect: the first reason stays. Raises `NotFound`.
         """
+        service_id = self.service_ids.of(service_id)
         definition = replace(maintenance_check(service_id, reason), token=token)
 
         def plan() -> LocalChange | None:
             authorize()
             self._validate_maintenance(service_id)
             check = LocalCheck(definition, MAINTENANCE, FROM_API)
-            return None if definition.id in self.checks else LocalChange(checks=[check])
+            return None if self.check(definition.id) else LocalChange(checks=[check])
 
         if await self._changes.submit(plan, service_id, definition.id):
             _log_maintenance("entered", service_id)
@@ -350,6 +382,7 @@ class LocalState:
         self, service_id: str = "", token: str = "", authorize: _Authorize = _allow
     ) -> None:
         """End the maintenance mode of a service or of the node. Raises `NotFound`."""
+        service_id = self.service_ids.of(service_id)
 
         def plan() -> LocalChange | None:
             authorize()
@@ -378,9 +411,12 @@ class LocalState:
         """
         given = [*(check for each in services for check in service_checks(each)), *checks]
         completed = (complete_check(check, self.config) for check in given)
-        all_checks = {check.id: check for check in completed}
-        all_services = {service.id: service for service in map(complete_service, services)}
         async with self._changes.lock:
+            filed_services, filed_checks = self._respelled(
+                map(complete_service, services), completed
+            )
+            all_checks = {check.id: check for check in filed_checks}
+            all_services = {service.id: service for service in filed_services}
             new_services, gone_services = _differences(self.services, all_services)
             new_checks, gone_checks = _differences(self.checks, all_checks)
             prepared = [self._prepare_filed(all_checks[each], all_services) for each in new_checks]
@@ -422,6 +458,7 @@ class LocalState:
     def _put_service(self, definition: ServiceDefinition, source: str, client: str = "") -> None:
         service = LocalService(definition, definition, source, client)
         self.services[definition.id] = self.unsynced_services[definition.id] = service
+        self.service_ids.add(definition.id)
         self.removed_services.discard(definition.id)
         for check in self.checks_of(definition.id):
             if (check.service_name, check.service_tags) != (definition.name, definition.tags):
@@ -459,6 +496,7 @@ class LocalState:
         check.set_state(check.status, check.output, self.clock.monotonic())
         self.checks[check_id] = self.unsynced_checks[check_id] = check
         self._checks_by_service.setdefault(check.service_id, {})[check_id] = check
+        self.check_ids.add(check_id)
         self.removed_checks.pop(check_id, None)
         self._start_check(check)
         self._states.note(check_id)
@@ -510,6 +548,7 @@ class LocalState:
         for check in self.checks_of(service_id):
             self._drop_check(check.check_id)
         service = self.services.pop(service_id)
+        self.service_ids.remove(service_id)
         self.removal_tokens["service", service_id] = token or service.definition.token
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
@@ -518,6 +557,7 @@ class LocalState:
 
     def _drop_check(self, check_id: str, token: str = "") -> None:
         check = self.checks.pop(check_id)
+        self.check_ids.remove(check_id)
         self._unlist(check)
         self._scheduler.stop(check_id)
         self._states.note(check_id)
@@ -532,7 +572,7 @@ class LocalState:
 
     def _changed(self, kind: str, service_id: str) -> None:
         """Wake the waiters of this topic, and anti-entropy."""
-        self._topics.publish(frozenset({(kind, service_id)}))
+        self._topics.publish(frozenset({(kind, fold(service_id))}))
         self.version += 1
         self.sync_wanted.set()
 
@@ -540,6 +580,7 @@ class LocalState:
 
     def update_ttl(self, check_id: str, status: str, output: str) -> None:
         """Store a report of the application. Raises `Rejected` if the check has no TTL."""
+        check_id = self.check_ids.of(check_id)
         check = self.checks.get(check_id)
         if check is None or not isinstance(check.runner, TtlRunner):
             raise Rejected(f"CheckID {quote(check_id)} does not have associated TTL")

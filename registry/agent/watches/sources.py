@@ -89,7 +89,7 @@ async def _local_service(facade: AgentFacade, service_id: str) -> Results:
     """Yield a service of this agent; waits while it is not registered."""
     seen, indexes, local = None, count(1), facade.local
     while True:
-        service = local.services.get(service_id)
+        service = local.service(service_id)
         if service is None or service.definition is seen:
             with local.waiting_for_service(service_id) as waiter:
                 await waiter.event.wait()

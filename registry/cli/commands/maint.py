@@ -27,6 +27,8 @@ def maint(call: Invocation) -> None:
         raise CommandError("Only one of -enable or -disable may be provided")
     if not enable and call["reason"]:
         raise CommandError("Reason may only be provided with -enable")
+    if "service" in call.flags.given and not service:  # an unset variable of a script
+        raise CommandError("The value of -service is empty: leave the flag out to mean the node")
     if enable or disable:
         call.agent_facts()
         _switch(call, "enabl" if enable else "disabl")

@@ -60,7 +60,7 @@ from registry.http.shapes.definition_schemas import service_schema
 from registry.http.shapes.mesh_settings import proxy_view
 from registry.http.shapes.views import View
 from registry.http.targets import blocking_ms
-from registry.values.catalog import CRITICAL, PASSING, WARNING
+from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
 from registry.watch_views import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.
@@ -226,7 +226,7 @@ async def service(request: ApiRequest) -> ApiResponse:
     while True:
         rights = await request.agent.rights()
         with local.waiting_for_service(request.argument) as waiter:
-            if (found := local.services.get(request.argument)) is None:
+            if (found := local.service(request.argument)) is None:
                 raise _UNKNOWN.error(request.argument)
             LocalRights(local, rights).validate_service(request.argument, "read")
             view = agent_service_view(found)
@@ -259,7 +259,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     if not service_id:
         raise _NO_ID.error()
     local, rights = request.agent.local, FilteringRights(await request.agent.rights())
-    found = local.services.get(service_id)
+    found = local.service(service_id)
     if found is None:
         reason = f"ServiceId {_SERVICE.of(request)} not found"
         if _wants_text(request):  # Consul sends this text as JSON
@@ -286,7 +286,9 @@ async def health_by_name(request: ApiRequest) -> ApiResponse:
     if not name:
         raise _NO_NAME.error()
     local, rights = request.agent.local, FilteringRights(await request.agent.rights())
-    found = [each for each in local.services.values() if each.definition.name == name]
+    allowed = await request.agent.rights()  # rules tell spellings apart
+    named = (each for each in local.services.values() if fold(each.definition.name) == fold(name))
+    found = [each for each in named if allowed.allows("service", each.definition.name, "read")]
     if not found:
         return _health_response(request, f"ServiceName {name} Not Found", [])
     found.sort(key=lambda each: each.definition.id)

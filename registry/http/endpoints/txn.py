@@ -109,10 +109,14 @@ def _check(**given: Any) -> Check:
 
 
 def _kv(
-    verb: str = "", key: bytes = b"", value: bytes = b"", secret: bool = False, **given: Any
+    verb: str = "", key: bytes | None = None, value: bytes = b"", secret: bool = False, **given: Any
 ) -> KvOperation:
+    if key is None and verb == "delete-tree":
+        raise _UNREADABLE.error('delete-tree needs a Key; "" deletes every key')
     secret = secret and (bool(value) or verb in VALUE_VERBS)
-    return KvOperation(verb=verb, key=key, value=SecretValue(value) if secret else value, **given)
+    return KvOperation(
+        verb=verb, key=key or b"", value=SecretValue(value) if secret else value, **given
+    )
 
 
 _KEY: Final = JsonReader(lambda value, path: text(value, path).encode(), text.schema)

@@ -20,7 +20,7 @@ however large the catalog is. Only `commands` writes these tables and keeps them
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import msgspec
 
@@ -28,6 +28,7 @@ from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check, Node, Service
+from registry.values.catalog import fold as fold
 
 
 class NodeChecksOf(msgspec.Struct, frozen=True):
@@ -60,10 +61,6 @@ NODE_CHECKS: Table[NodeChecksOf] = Table("catalog.node-checks", NodeChecksOf)
 INSTANCE_CHECKS: Table[Check] = Table("catalog.instance-checks", Check)
 CHECKS_BY_SERVICE: Table[Pointer] = Table("catalog.checks-service", Pointer)
 CHECKS_BY_STATE: Table[Pointer] = Table("catalog.checks-state", Pointer)
-
-
-#: Returns the lower-case form by which names and ids are compared.
-fold: Callable[[str], str] = str.lower
 
 
 def get_node(reader: Reader, name: str) -> Node | None:
