@@ -42,8 +42,10 @@ from registry.server.rpc.calls import (
     with_token,
 )
 from registry.server.rpc.connection_rules import KEYS_NEED_KEY
+from registry.server.rpc.fair_calls import FairTarget
 from registry.server.rpc.forwarding import Hold
 from registry.server.rpc.server_list import ServerList
+from registry.shares import CallBudget
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 
 logger = logging.getLogger("registry.agent.client")
@@ -78,6 +80,7 @@ class ClientBackend:
         `count(name)` is called to increment the metric `name`.
         """
         self._pool = pool
+        self._calls = CallBudget()
         self._count = count
         self._hold_timeout_s = hold_timeout_s
         self._random = rng or random.Random()
@@ -180,7 +183,7 @@ class ClientBackend:
                 if isinstance(call, KeysCall) and call.key and not connection.has_gossip_key:
                     raise Rejected(KEYS_NEED_KEY)
                 async with asyncio.timeout(limit_s):
-                    return await call.send(with_token(connection, token))
+                    return await call.send(with_token(FairTarget(connection, self._calls), token))
             except NoLeader:
                 self._count("client.rpc.failed")
                 # This server may be cut off from the others, so the next request uses another one.

@@ -10,9 +10,10 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import dns.flags
 from dns.rcode import Rcode
@@ -37,11 +38,17 @@ from registry.dns.rules import Rules
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
 from registry.membership.addresses import format_address
+from registry.shares import Budget, current_caller
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
 
 logger = logging.getLogger("registry.dns")
+
+T = TypeVar("T")
+
+#: Most questions that wait for recursors, so that slow ones leave room for all other questions.
+RECURSING_MAX = 1024
 
 #: Time limit of each read. Clients time out after about as long.
 LIMIT_S = 5.0
@@ -57,6 +64,7 @@ class Answerer:
         """Raise `ConfigError` if a configured domain name is invalid."""
         self._chance = random.Random()
         self._failure_logged_at = -1.0
+        self._recursing = Budget(RECURSING_MAX, "questions to recursors")
         self.configure(agent)
 
     def configure(self, agent: AgentFacade) -> None:
@@ -124,7 +132,9 @@ class Answerer:
         if reply is not None:
             return messages.encode_reply(request, reply, rules)
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
-        forwarded = await recursors.forward(request.message, rules, over_tcp=request.over_tcp)
+        forwarded = await self._recurse(
+            partial(recursors.forward, request.message, rules, over_tcp=request.over_tcp)
+        )
         is_denied = forwarded and forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
         if is_denied or not rules.recursors:
             steps = resolve_unknown(question, rules, int(time.time()))
@@ -136,6 +146,9 @@ class Answerer:
             forwarded.set_rcode(Rcode.NOERROR)  # our domain is below this name
         forwarded.flags |= dns.flags.RA
         return forwarded.to_wire(want_shuffle=False)
+
+    async def _recurse(self, ask: Callable[[], Awaitable[T]]) -> T:
+        return await self._recursing.run(current_caller.get(), 1, ask)
 
     async def _run_steps(self, steps: Steps[Reply | None], rules: Rules) -> Reply | None:
         try:
@@ -159,7 +172,9 @@ class Answerer:
 
     async def _perform(self, step: Step, rules: Rules) -> Any:
         if isinstance(step, Recurse):
-            return await recursors.resolve_alias(step.name, step.rdtype, rules)
+            return await self._recurse(
+                partial(recursors.resolve_alias, step.name, step.rdtype, rules)
+            )
         if isinstance(step, Choose):
             return await self._apply_filters(step)
         is_local = step.datacenter in ("", rules.datacenter)

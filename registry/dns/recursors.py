@@ -6,6 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any
 
@@ -23,6 +24,7 @@ from dns.rrset import RRset
 from registry.dns.records import AnswerRecord, Record
 from registry.dns.resolver import Reply
 from registry.dns.rules import Rules
+from registry.shares import outgoing_slots
 
 logger = logging.getLogger("registry.dns")
 
@@ -89,9 +91,11 @@ async def _first_answer(
 ) -> Message | None:
     for recursor in rules.recursors:
         try:
-            async with asyncio.timeout(rules.recursor_timeout_s):
-                host, port = await _address(recursor)
-            answer = await ask(query, host, rules.recursor_timeout_s, port)
+            async with AsyncExitStack() as held:
+                async with asyncio.timeout(rules.recursor_timeout_s):
+                    await held.enter_async_context(outgoing_slots("recursors"))
+                    host, port = await _address(recursor)
+                answer = await ask(query, host, rules.recursor_timeout_s, port)
         except (dns.exception.DNSException, OSError, EOFError, ValueError) as problem:
             reason = " ".join(str(problem).split()) or type(problem).__name__
             logger.debug('recursor failed: recursor=%s error="%s"', recursor, reason)

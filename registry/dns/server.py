@@ -7,13 +7,13 @@ thread imports them when the first one arrives.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import re
 import socket
 import struct
 import sys
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -21,7 +21,10 @@ import msgspec
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
 from registry.dns.limits import QUESTION_BYTES_MAX
+from registry.listener import Accepted, Listener, StreamProtocol
 from registry.membership.addresses import format_address
+from registry.open_files import BACKLOG
+from registry.shares import caller_at, current_caller
 from registry.tasks import import_in_thread
 
 if TYPE_CHECKING:
@@ -36,14 +39,12 @@ QUESTIONS_MAX = 2048
 #: Most questions started per turn of the event loop, so that a flood does not block other work.
 TURN_MAX = 32
 
-#: Most TCP connections; further ones are closed at once. Clients use TCP only for answers too long
+#: Most TCP connections; a further one displaces another. Clients use TCP only for answers too long
 #: for UDP, so few are open at a time.
 CONNECTIONS_MAX = 512
 
 #: Time limit for an idle connection and for transferring one message (RFC 7766, 6.2.3).
 IDLE_S = 10.0
-
-BACKLOG = 128
 
 #: Domain names that are certainly valid: up to three labels without special characters.
 _PLAIN_DOMAIN = re.compile(r"([a-z0-9-]{1,63}(\.|\Z)){0,3}")
@@ -66,7 +67,7 @@ class DnsServer:
         self._waiting: deque[_Datagram] = deque()
         self._arrived = asyncio.Event()
         self._in_progress = 0
-        self._connections = 0
+        self._tcp: list[Listener] = []
         self._datagrams: list[socket.socket] = []
         self._accepting: list[socket.socket] = []
         #: The bound addresses, filled by `start`.
@@ -117,22 +118,32 @@ class DnsServer:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for each in self._accepting:
-                group.create_task(self._accept(each, group), name="dns-accept")
-            while True:
-                await self._arrived.wait()
-                self._arrived.clear()
-                while self._waiting:
-                    for _ in range(min(len(self._waiting), TURN_MAX)):
-                        self._in_progress += 1
-                        group.create_task(self._answer(self._waiting.popleft()))
-                    await asyncio.sleep(0)
+            make = partial(StreamProtocol, partial(self._accept, group))
+            self._tcp = [
+                Listener("DNS", each, make, connections_max=CONNECTIONS_MAX)
+                for each in self._accepting
+            ]
+            try:
+                await self._answer_datagrams(group)
+            finally:
+                self._close_tcp()
+
+    async def _answer_datagrams(self, group: asyncio.TaskGroup) -> None:
+        while True:
+            await self._arrived.wait()
+            self._arrived.clear()
+            while self._waiting:
+                for _ in range(min(len(self._waiting), TURN_MAX)):
+                    self._in_progress += 1
+                    group.create_task(self._answer(self._waiting.popleft()))
+                await asyncio.sleep(0)
 
     async def drain(self) -> None:
         """Do nothing: each question is answered at once or retried by its client."""
 
     async def stop(self) -> None:
         """Close the listeners. The ports are free when this returns."""
+        self._close_tcp()
         for stream in self._accepting:
             stream.close()
         for datagrams in self._datagrams:
@@ -160,6 +171,7 @@ class DnsServer:
     async def _answer(self, datagram: _Datagram) -> None:
         try:
             client = _client_address(datagram.client)
+            current_caller.set(caller_at(client[0]))
             answerer = self._answerer or await self._load_answerer()
             answer = await answerer.answer(datagram.packet, client, over_tcp=False)
             if answer is not None:
@@ -173,42 +185,37 @@ class DnsServer:
 
     # TCP
 
-    async def _accept(self, listening: socket.socket, group: asyncio.TaskGroup) -> None:
-        loop = asyncio.get_running_loop()
-        while True:
-            try:
-                connection, client = await loop.sock_accept(listening)
-            except OSError as problem:
-                if problem.errno in (errno.EBADF, errno.EINVAL):
-                    return  # closed by `stop`
-                # Out of file descriptors, or the client has disconnected.
-                await asyncio.sleep(0.1)
-                continue
-            if self._connections >= CONNECTIONS_MAX:
-                connection.close()
-                continue
-            self._connections += 1
-            group.create_task(
-                self._serve_connection(connection, _client_address(client)), name="dns-connection"
-            )
+    def _close_tcp(self) -> None:
+        while self._tcp:
+            self._tcp.pop().close()
 
-    async def _serve_connection(self, connection: socket.socket, client: tuple[str, int]) -> None:
+    def _accept(
+        self,
+        group: asyncio.TaskGroup,
+        accepted: Accepted,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> None:
+        if not self._tcp:
+            writer.transport.abort()
+            return
+        task = group.create_task(self._serve_connection(accepted, reader, writer))
+        # Do not wait for a client that did not read its answer in time.
+        task.add_done_callback(lambda _: writer.transport.abort())
+
+    async def _serve_connection(
+        self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         """Answer the questions on a connection one by one, until it closes or times out."""
+        client = _client_address(accepted.peer)
+        current_caller.set(accepted.caller)
         try:
-            reader, writer = await asyncio.open_connection(sock=connection)
-            try:
-                while await self._answer_one(reader, writer, client):
-                    pass
-            finally:
-                # Do not wait for a client that did not read its answer in time.
-                writer.transport.abort()
+            while await self._answer_one(reader, writer, client):
+                accepted.establish()
         except (asyncio.IncompleteReadError, OSError, TimeoutError):
             return
         except Exception:
             logger.exception("connection failed: client=%s", client[0])
-        finally:
-            self._connections -= 1
-            connection.close()
 
     async def _answer_one(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, client: tuple[str, int]
@@ -219,7 +226,7 @@ class DnsServer:
             packet = await reader.readexactly(size)
         answerer = self._answerer or await self._load_answerer()
         answer = await answerer.answer(packet, client, over_tcp=True)
-        if answer is None:
+        if answer is None or writer.is_closing():
             return False
         writer.write(len(answer).to_bytes(2) + answer)
         async with asyncio.timeout(IDLE_S):

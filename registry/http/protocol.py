@@ -6,8 +6,8 @@ httptools parses requests as they arrive, and each one joins the queue with its 
 the queue runs the pipeline in a task. The others wait, so responses leave in the order of their
 requests. A packet with a kept answer skips all that (`registry.http.kept`).
 
-uvicorn's own protocol class does not fit this API. It writes header names in lower case, drops the
-body of a request that offers an upgrade, and lets a blocking query outlive its client.
+An ASGI server such as uvicorn does not fit this API. It writes header names in lower case, drops
+the body of a request that offers an upgrade, and lets a blocking query outlive its client.
 """
 
 from __future__ import annotations
@@ -20,11 +20,10 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, cast
 
 import httptools
 import msgspec
-import uvicorn
 from starlette.types import Message
 
 from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
@@ -33,7 +32,10 @@ from registry.http.deadlines import Deadlines
 from registry.http.formatting import STATUS_LINES, encode_head
 from registry.http.host_header import host_of
 from registry.http.kept.repeated_writes import RepeatedWrite
+from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
+from registry.listener import Accepted
+from registry.shares import current_caller
 
 logger = logging.getLogger("registry.http")
 
@@ -54,8 +56,8 @@ HEADERS_MAX = 1000
 #: Largest request line plus headers, the same as in Go's server.
 HEADER_BYTES_MAX = 1 << 20
 
-#: This many connections above a client's limit get an error response. (Consul resets them.) Further
-#: ones are closed at once, so that an attacker cannot keep the server busy with error responses.
+#: An address may have this many connections more than its limit without a request, or waiting for
+#: the error response. (Consul resets them.) A further one displaces the oldest of them.
 REFUSED_AT_ONCE_MAX = 64
 
 #: How long to discard further input of a rejected client, in seconds.
@@ -69,10 +71,24 @@ _PACKET_BYTES_MAX = 2048
 #: A longer body is written beside its head instead of being copied behind it.
 _COPIED_BYTES_MAX = 8192
 
+#: TLS copies what it sends, and hides the copy from flow control. So it gets long bodies in slices.
+_TLS_SLICE_BYTES = 64 * 1024
+
+#: What a queued request takes beside its own bytes.
+_EXCHANGE_BYTES = 512
+
+#: A longer body is not kept in memory: only a snapshot may have one, and that goes to a file.
+_KEPT_BODY_BYTES_MAX = 8 << 20
+
+_RETRY_AFTER = "Retry-After: 1\r\n"
+
 
 @dataclass(slots=True)
 class ConnectionLimit:
-    """Counts connections by client address, HTTP and HTTPS together. Unix sockets have no limit."""
+    """Counts connections by client address, HTTP and HTTPS together. Unix sockets have no limit.
+
+    A connection counts here from its first request, so silent ones do not lock their address out.
+    """
 
     maximum: int  # 0 or less: no limit; may change at run time
     counts: Counter[str] = field(default_factory=Counter)
@@ -87,6 +103,19 @@ class ConnectionLimit:
         self.counts[address] -= 1
         if not self.counts[address]:
             del self.counts[address]
+
+    def opening_max(self) -> int:
+        """Return how many connections without an accepted request an address may have; 0: any."""
+        return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
+
+
+@dataclass(slots=True)
+class ServerState:
+    """The open connections of a server, the tasks of their requests, and the memory they hold."""
+
+    connections: set[ApiProtocol] = field(default_factory=set)
+    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+    memory: ClientMemory = field(default_factory=ClientMemory)
 
 
 class TurnQueue:
@@ -145,25 +174,30 @@ class _Exchange(msgspec.Struct):
     packet: bytes = b""  # see `IncomingRequest`
     has_started: bool = False  # whether the head of the response is written
     is_answered: bool = False
+    held_bytes: int = 0  # its part of `ApiProtocol._queued_bytes`
 
 
 class ApiProtocol(asyncio.Protocol):
-    """One client connection. uvicorn passes `config` and `server_state`."""
+    """One client connection."""
 
     transport: asyncio.Transport
 
     def __init__(
         self,
+        pipeline: RequestPipeline,
+        server: ServerState,
         limit: ConnectionLimit,
         deadlines: Deadlines,
         turns: TurnQueue,
-        config: uvicorn.Config,
-        server_state: Any,
-        **_: Any,
+        accepted: Accepted,
     ) -> None:
         self._limit, self._deadlines, self._turns = limit, deadlines, turns
-        self._pipeline: RequestPipeline = config.loaded_app
-        self._server = server_state
+        self._pipeline, self._server, self._accepted = pipeline, server, accepted
+        self._client = accepted.peer
+        self._is_counted = False  # by `_limit`
+        self._over_limit = 0
+        self._memory = ConnectionMemory(server.memory, accepted.caller)
+        self._queued_bytes = 0  # of the requests in `_queue`
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
         # The head that is being parsed.
@@ -198,11 +232,9 @@ class ApiProtocol(asyncio.Protocol):
         self.transport, self.is_open = transport, True
         self._server.connections.add(self)
         self.deadline_s = self._loop.time() + self._deadlines.head_s
-        peer = transport.get_extra_info("peername")
-        self._client = peer[:2] if isinstance(peer, tuple) else ("", 0)
-        self._over_limit = self._limit.enter(self._client[0])
-        if self._over_limit and self._over_limit > self._limit.maximum + REFUSED_AT_ONCE_MAX:
-            transport.abort()
+        self._is_tls = not transport.can_write_eof()
+        if self._is_tls:
+            transport.set_write_buffer_limits(high=_TLS_SLICE_BYTES)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the handler: a query must not outlive its client (compatibility.md, section 1.1).
@@ -211,16 +243,22 @@ class ApiProtocol(asyncio.Protocol):
         """
         self.is_open = False
         self._server.connections.discard(self)
-        self._limit.leave(self._client[0])
+        self._accepted.release()
+        self._memory.release_answer()
+        if self._is_counted:
+            self._limit.leave(self._client[0])
         self._abandon_requests()
         del self._parser  # it refers back to this object
 
     def data_received(self, data: bytes, has_turn: bool = False) -> None:
+        if not self._is_counted and b"\r\n\r\n" in data:
+            self._count_connection()
         if self._held:
             self._release_held()
         elif len(self._turns.waiting) > _BACKLOG_MAX and not (has_turn or self._is_parsing):
             self._held = data
             self._turns.run(self._after_turn)
+            self._count_requests(len(data))
             return
         is_alone = self._is_alone(data)
         if not is_alone:
@@ -228,17 +266,25 @@ class ApiProtocol(asyncio.Protocol):
         elif data[:4] != b"GET ":
             self._take_write(data)
         elif isinstance(found := self._pipeline.repeat(data), ApiResponse):
-            self._write_kept(found)
+            self._write_kept(found, data)
         elif found is not None:
             self._held, self._round = data, found
             found.add_done_callback(partial(self._after_round, time.perf_counter()))
         else:
             self._take_packet(data, is_alone)
 
+    def _count_connection(self) -> None:
+        """Count the connection when the head of its first request has arrived."""
+        self._is_counted = True
+        self._over_limit = self._limit.enter(self._client[0])
+        if not self._over_limit:
+            self._accepted.establish()
+
     def _is_alone(self, data: bytes) -> bool:
         """Whether the packet starts a short request, and its response could be written at once."""
         return (
             not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
+            and self._is_counted
             and self._farewell is None
             and len(data) <= _PACKET_BYTES_MAX
         )
@@ -251,7 +297,11 @@ class ApiProtocol(asyncio.Protocol):
         self.deadline_s, self._url = 0.0, b"/"
         self._turns.run(self._start)
 
-    def _write_kept(self, response: ApiResponse) -> None:
+    def _write_kept(self, response: ApiResponse, packet: bytes) -> None:
+        if self._needs_slices(response.body):
+            self._take_packet(packet, is_alone=True)
+            return
+        self._memory.begin_answer(response)
         self._write(response.head, response.body)
         self.deadline_s = self._loop.time() + self._deadlines.idle_s
         self._url = b"/"  # the next head is not the first
@@ -268,8 +318,8 @@ class ApiProtocol(asyncio.Protocol):
             return
         found = self._pipeline.repeat(self._held, began_s) if is_confirmed else None
         if isinstance(found, ApiResponse):
-            self._held = b""
-            self._write_kept(found)
+            packet, self._held = self._held, b""
+            self._write_kept(found, packet)
         self._release_held()
 
     def _release_held(self) -> None:
@@ -297,6 +347,23 @@ class ApiProtocol(asyncio.Protocol):
             begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
             self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)
         self._regulate_reading()
+        is_in_head = self._is_parsing and self._receiving is None
+        self._count_requests(max(self._head_bytes, len(data)) if is_in_head else 0)
+
+    def _count_requests(self, head_bytes: int) -> None:
+        """Count the memory of the queued requests, and of a head that is not complete."""
+        if not self.transport.is_closing() and (self._queue or self._farewell is None):
+            self._memory.hold_requests(self._queued_bytes + head_bytes, self._displace_requests)
+
+    def _displace_requests(self) -> None:
+        """Drop the requests. Only one that is still arriving has certainly had no effect."""
+        if self._is_parsing and list(self._queue) in ([], [self._receiving]):
+            text = "Too many large requests from this address at the same time; retry later"
+            self._reject(429, text, _RETRY_AFTER)
+            self._url, self._headers = b"", []
+            self._parser = httptools.HttpRequestParser(self)  # the old one may hold a header
+        else:
+            self.transport.abort()
 
     def eof_received(self) -> bool:
         """Close in turns: thousands of clients may disconnect at once. TLS closes by itself."""
@@ -356,6 +423,8 @@ class ApiProtocol(asyncio.Protocol):
         self._headers.append((name.decode(), value.decode("utf-8", "surrogateescape")))
 
     def on_headers_complete(self) -> None:
+        if not self._is_counted:
+            self._count_connection()
         if len(self._headers) > HEADERS_MAX:
             self._reject(431, _HEAD_TOO_LARGE)
         elif self._over_limit:
@@ -363,7 +432,7 @@ class ApiProtocol(asyncio.Protocol):
                 f"Too many connections from this address: {self._over_limit} are open, "
                 f"the limit is {self._limit.maximum} (limits.http_max_conns_per_client)"
             )
-            self._reject(429, text, "Retry-After: 1\r\n")
+            self._reject(429, text, _RETRY_AFTER)
         parser = self._parser
         method, version = parser.get_method().decode(), parser.get_http_version()
         if self._farewell is not None or (parser.should_upgrade() and method != "CONNECT"):
@@ -380,6 +449,10 @@ class ApiProtocol(asyncio.Protocol):
             method, self._url, version, headers, keep_alive, self._expects_continue
         )
         self._queue.append(self._receiving)
+        if self._head_bytes > FREE_BYTES:  # the packet may have had much more than this head
+            self._head_bytes = len(self._url) + sum(len(a) + len(b) for a, b in self._headers)
+        self._receiving.held_bytes = _EXCHANGE_BYTES + self._head_bytes
+        self._queued_bytes += self._receiving.held_bytes
         self._head_bytes = 0
         self.deadline_s = self._loop.time() + self._deadlines.body_s
         if len(self._queue) == 1:
@@ -394,6 +467,9 @@ class ApiProtocol(asyncio.Protocol):
         self._unread_bytes += len(part)
         self._progress.set()
         exchange.body_bytes += len(part)
+        if exchange.body_bytes <= _KEPT_BODY_BYTES_MAX:
+            exchange.held_bytes += len(part)
+            self._queued_bytes += len(part)
 
     def on_message_complete(self) -> None:
         exchange, self._receiving = self._receiving, None
@@ -449,6 +525,7 @@ class ApiProtocol(asyncio.Protocol):
     async def _answer(self, exchange: _Exchange) -> None:
         if not self._queue:
             return  # abandoned, perhaps for a broken body; the cancellation may come later
+        current_caller.set(self._accepted.caller)
         try:
             if exchange.write is not None:
                 response = await self._pipeline.repeat_write(exchange.write, self._client)
@@ -457,6 +534,7 @@ class ApiProtocol(asyncio.Protocol):
             if response.stream is not None:
                 await self._send_stream(exchange, response, response.stream)
             elif not exchange.has_started:
+                self._memory.begin_answer(response)
                 await self._send(exchange, response.body, response.head)
                 for piece in response.pieces or ():
                     await self._send(exchange, piece)
@@ -475,8 +553,10 @@ class ApiProtocol(asyncio.Protocol):
                 self._finish(self._queue.popleft())
 
     def _finish(self, exchange: _Exchange) -> None:
-        self._server.tasks.discard(self._task)
+        self._server.tasks.discard(cast("asyncio.Task[None]", self._task))
         self._task = None
+        self._queued_bytes -= exchange.held_bytes
+        self._count_requests(self._head_bytes)
         if exchange.unread:
             self._take_body(exchange)
         if exchange.is_answered and exchange.keep_alive:
@@ -515,6 +595,11 @@ class ApiProtocol(asyncio.Protocol):
 
     async def _send(self, exchange: _Exchange, part: bytes, head: bytes = b"") -> None:
         """Write a part of the body when the send buffer has room. The first comes with the head."""
+        if self._needs_slices(part):
+            for start in range(0, len(part), _TLS_SLICE_BYTES):
+                await self._send(exchange, part[start : start + _TLS_SLICE_BYTES], head)
+                head = b""
+            return
         while self._writing_paused and self._queue:
             await self._wait_for_progress()
         if not self._queue or self.transport.is_closing():
@@ -527,11 +612,16 @@ class ApiProtocol(asyncio.Protocol):
         else:
             self.transport.write(part)
 
+    def _needs_slices(self, body: bytes) -> bool:
+        return self._is_tls and len(body) > _TLS_SLICE_BYTES
+
     def _send_early(self, response: ApiResponse) -> None:
         """Write the response to the current GET before its task continues, if that is simple."""
         is_blocked = self._writing_paused or self.transport.is_closing()
-        if self._queue and self._queue[0].keep_alive and not (is_blocked or response.pieces):
+        is_long = response.pieces or self._needs_slices(response.body)
+        if self._queue and self._queue[0].keep_alive and not (is_blocked or is_long):
             self._queue[0].has_started = True
+            self._memory.begin_answer(response)
             self._write(response.head, response.body)
 
     def _write(self, head: bytes, body: bytes) -> None:
@@ -592,6 +682,9 @@ class ApiProtocol(asyncio.Protocol):
             if not self._send_deadline_s or unsent_bytes < self._send_buffer_bytes:
                 self._send_buffer_bytes = unsent_bytes
                 self._send_deadline_s = now_s + self._deadlines.answer_s
+            self._memory.hold_answer(unsent_bytes, self.transport.abort)
+        else:
+            self._memory.release_answer()
         if 0 < self._send_deadline_s < now_s:
             self.transport.abort()
         elif self.deadline_s and self._reading_paused and len(self._queue) > 1:
@@ -636,7 +729,8 @@ class ApiProtocol(asyncio.Protocol):
 
     def _abandon_requests(self) -> None:
         self._queue.clear()
-        self._farewell, self._unread_bytes = b"", 0
+        self._farewell, self._unread_bytes, self._queued_bytes = b"", 0, 0
+        self._memory.release_requests()
         self._progress.set()
         if self._task is not None:
             self._task.add_done_callback(self._server.tasks.discard)

@@ -1,8 +1,6 @@
 """The HTTP server: listens on every configured address and closes connections that time out.
 
-uvicorn accepts connections and gives each to an `ApiProtocol`. This module starts and stops it step
-by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten times a second
-and delay every restart.
+A `Listener` accepts the connections of each address, and gives each to an `ApiProtocol`.
 """
 
 from __future__ import annotations
@@ -14,19 +12,17 @@ import os
 import socket
 import ssl
 from functools import partial
-from typing import Any
-
-import uvicorn
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process import listening
-from registry.agent.process.listening import BACKLOG, ListenAddress, OpenSockets, open_socket
+from registry.agent.process.listening import ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import build_routes
 from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ConnectionLimit, TurnQueue
+from registry.http.protocol import ApiProtocol, ConnectionLimit, ServerState, TurnQueue
+from registry.listener import Listener
 from registry.membership.addresses import format_address
 
 logger = logging.getLogger("registry.http")
@@ -68,12 +64,9 @@ class HttpServer:
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
         self._turns = TurnQueue()
-        self._protocol: Any = partial(ApiProtocol, self.limit, self.deadlines, self._turns)
-        self._uvicorn = _create_uvicorn(self.request_pipeline, self._protocol)
-        #: The open connections, and the tasks of the requests in progress.
-        self.state = self._uvicorn.server_state
+        self.state = ServerState()
         self.drain_s = DRAIN_S
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[Listener] = []
         self._sweeper: asyncio.TimerHandle | None = None
         self._late: set[asyncio.Task[None]] = set()
         #: TLS settings of new connections, or None if no listener uses TLS.
@@ -140,17 +133,15 @@ class HttpServer:
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            if context is None:
-                await self._uvicorn.startup([sock])
-                server = self._uvicorn.servers[-1]
-            else:  # uvicorn cannot limit the time of a handshake
-                server = await asyncio.get_running_loop().create_server(
-                    partial(self._protocol, self._uvicorn.config, self.state),
-                    sock=sock,
-                    ssl=context,
-                    backlog=BACKLOG,
-                    ssl_handshake_timeout=config.limits.https_handshake_timeout_ns / 1e9,
-                )
+            shared = self.request_pipeline, self.state, self.limit, self.deadlines, self._turns
+            server = Listener(
+                "HTTP",
+                sock,
+                partial(ApiProtocol, *shared),
+                opening_per_address_max=self.limit.opening_max,
+                tls=context,
+                handshake_s=config.limits.https_handshake_timeout_ns / 1e9,
+            )
         except BaseException:
             sock.close()
             raise
@@ -213,7 +204,7 @@ class HttpServer:
         self._sweeper = loop.call_later(self.deadlines.sweep_s, self._sweep)
 
 
-def _close_expired(connections: list[Any]) -> None:
+def _close_expired(connections: list[ApiProtocol]) -> None:
     loop = asyncio.get_running_loop()
     now_s = loop.time()
     for connection in connections[-_SWEPT_PER_TURN:]:
@@ -230,21 +221,3 @@ def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
     from registry.http.audit.pipeline import AuditedPipeline  # not needed for most starts
 
     return AuditedPipeline(agent, *build_routes(agent))
-
-
-def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
-    config = uvicorn.Config(
-        lambda: pipeline,  # only `protocol` calls it
-        factory=True,
-        interface="asgi3",
-        http=protocol,
-        ws="none",
-        lifespan="off",
-        log_config=None,
-        proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
-        backlog=BACKLOG,
-    )
-    config.load()
-    server = uvicorn.Server(config)
-    server.lifespan = config.lifespan_class(config)
-    return server

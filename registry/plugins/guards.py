@@ -351,7 +351,7 @@ def guard_metrics(sink: MetricsSink, record: PluginRecord, hook: str) -> Metrics
 def guard_route(route: HttpRoute, record: PluginRecord, hook: str) -> HttpRoute:
     @wraps(route.handler)
     async def handle(request: Any) -> Any:
-        response = await record.call(hook, route.handler, request, limit_s=route.limit_s)
+        response = await record.call_for_client(hook, route.handler, request, limit_s=route.limit_s)
         if problem := _response_error(response):
             raise record.failed(hook, problem)
         if response.stream is not None:
@@ -378,7 +378,8 @@ async def _guarded_stream(
     async def next_chunk() -> bytes | None:
         return await anext(stream, None)
 
-    while (chunk := await record.call("stream", next_chunk, limit_s=limit_s)) is not None:
+    read = partial(record.call_for_client, "stream", next_chunk, limit_s=limit_s)
+    while (chunk := await read()) is not None:
         if not isinstance(chunk, bytes):
             raise record.failed("stream", f"gave {type(chunk).__name__}, expected bytes")
         yield chunk

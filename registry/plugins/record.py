@@ -10,11 +10,13 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, Protocol
 
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
+from registry.shares import Budget, current_caller
 from registry.urls import with_shown_urls
 
 logger = logging.getLogger("registry.plugins")
@@ -38,7 +40,10 @@ PAUSE_S_MAX = 600.0
 #: How many guarded calls of one plugin run at once; further calls wait for their turn. Without this
 #: limit, many writers at once would exceed the limit of the plugin's threads. That would count as a
 #: failure of a validator, and their writes could pass unchecked.
-GUARDED_MAX = OUTSTANDING_MAX // 2
+GUARDED_MAX = OUTSTANDING_MAX // 8
+
+#: How many requests the routes of one plugin serve at once. Their clients share this fairly.
+REQUESTS_MAX = OUTSTANDING_MAX // 2
 
 
 #: Packages that a call passes before it reaches the plugin's code.
@@ -102,6 +107,7 @@ class PluginRecord:
     counters: Counters | None = None
     threads: PluginThreads = field(init=False)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
+    _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
 
     def __post_init__(self) -> None:
         self.threads = PluginThreads(self.name)
@@ -191,6 +197,16 @@ class PluginRecord:
                 raise TimeoutError(timeout_text(limit_s or 0.0))
             finally:
                 waiting.cancel()  # no longer needed
+
+    async def call_for_client(
+        self, hook: str, function: Callable[..., Any], *arguments: Any, limit_s: float
+    ) -> Any:
+        """Like `call`, for a route. Raises `Overloaded` if its client has more than its share."""
+        # Cancelled calls count until the plugin has ended them. They must leave room for others.
+        if self.threads.outstanding >= OUTSTANDING_MAX - 2 * GUARDED_MAX:
+            raise Overloaded(f"plugin {self.name} is busy; retry later")
+        call = partial(self.call, hook, function, *arguments, limit_s=limit_s)
+        return await self._requests.run(current_caller.get(), 1, call)
 
     async def call_guarded(
         self,

@@ -26,7 +26,7 @@ from registry.errors import Overloaded
 WORKERS_MAX = 4
 
 #: How many calls of one plugin may be running or waiting: a hanging plugin must not collect more.
-OUTSTANDING_MAX = 256
+OUTSTANDING_MAX = 1024
 
 #: How long `close` waits for the plugin's event loop to end.
 CLOSE_LIMIT_S = 2.0

@@ -18,6 +18,7 @@ import ctypes
 import errno
 import json
 import os
+import resource
 import select
 import signal
 import socket
@@ -227,6 +228,9 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM):
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        if files := job["open_files"]:
+            hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+            resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
         os.execvpe(job["words"][0], job["words"], job["environment"])
     except (OSError, ValueError) as error:
         os.write(errors, b"%d" % (getattr(error, "errno", None) or errno.EINVAL))

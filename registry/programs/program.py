@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 
+from registry import open_files
 from registry.programs import guardian
 from registry.programs.guardian import GIVE_UP_S, now, send
 
@@ -59,6 +60,7 @@ class Program:
             "environment": dict(os.environ if environment is None else environment),
             "directory": _directory(),
             "shares_terminal": shares_terminal,
+            "open_files": open_files.original_limit,
             "keeps_background": keeps_background,
             "grace_s": grace_s,
             "deadline": deadline,

@@ -5,9 +5,10 @@ an error of `registry.errors`, the caller gets that error. It is cancelled when 
 the request or disconnects. If a peer does not read its answers, the server stops reading its
 requests, so that neither side buffers without limit.
 
-Without `RpcSecurity`, any host may connect. So all unidentified callers together have one limit for
-the memory that their requests take. A caller that was proved to be a server of the cluster
-(`Identify`) does not count.
+Without `RpcSecurity`, any host may connect. So callers get fair shares of connections, calls and
+memory (`registry.shares`). A connection that was proved to come from a server of the cluster
+(`Identify`) has no limit. The other connections of that server, which carry forwarded requests,
+have a budget of their own.
 """
 
 from __future__ import annotations
@@ -17,20 +18,22 @@ import logging
 import math
 import socket
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from registry.errors import (
     ConfigError,
     LocalProtocolError,
     NotFound,
-    Overloaded,
     RegistryError,
     Rejected,
     RemoteProtocolError,
 )
+from registry.listener import Accepted, Listener
+from registry.open_files import BACKLOG
 from registry.rpc import stream
 from registry.rpc.caller import NOT_A_SERVER
 from registry.rpc.caller import Caller as Caller
@@ -38,13 +41,12 @@ from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
+from registry.shares import Budget, CallBudget, Claim, RareWarning, current_caller
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.channel import AcceptingChannel
 
 logger = logging.getLogger("registry.rpc")
-
-_BACKLOG = 1024
 
 #: How long a stopping server waits for open requests. Most take milliseconds. Those that wait for a
 #: change take minutes, and their callers send them again to another server.
@@ -53,6 +55,12 @@ DRAIN_S = 0.5
 #: How many hosts to remember that were logged as refused.
 LOGGED_HOSTS_MAX = 1000
 
+#: An acceptor allows this many times the calls that one agent sends.
+CALLS_SCALE = 2
+
+#: The group of connections that are known to come from servers.
+_SERVERS = "servers"
+
 RpcHandler = Callable[[Caller, bytes], Awaitable[bytes]]
 NoticeHandler = Callable[[Caller, bytes], None]
 #: Returns why a peer is refused, or "" if it is accepted.
@@ -60,6 +68,8 @@ Admit = Callable[[Hello], str]
 #: Checks that the caller at an IP address is the server that its Hello names. Returns "", or why it
 #: is refused. Only used for callers that sent a nonce; they get our Hello after the check.
 Identify = Callable[[Hello, str], Awaitable[str]]
+#: Returns whether a request, given by method and body, is a blocking read.
+IsBlocking = Callable[[str, bytes], bool]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,9 +83,10 @@ class RpcServerSettings:
     #: A request that takes longer to arrive ends its connection. Otherwise a caller could occupy
     #: the memory for as long as it sends a byte now and then.
     frame_timeout_s: float = 30.0
-    #: Limit for the requests of all unidentified callers together. It applies to requests that have
-    #: partly arrived, and separately to requests that are being answered.
-    strangers_bytes_max: int = 64 << 20
+    #: Limits for all unidentified callers together: requests that have partly arrived, and answers
+    #: that wait for a slow reader.
+    unfinished_bytes_max: int = 64 << 20
+    unsent_bytes_max: int = 256 << 20
     limits: ConnectionLimits = field(default_factory=ConnectionLimits)
     security: RpcSecurity | None = None
 
@@ -89,6 +100,7 @@ class RpcServer:
         *,
         admit: Admit = lambda hello: "",
         identify: Identify | None = None,
+        is_blocking: IsBlocking = lambda method, body: False,
         settings: RpcServerSettings | None = None,
     ) -> None:
         self.hello = hello
@@ -102,14 +114,20 @@ class RpcServer:
         self.count: Callable[[str], None] = lambda name: None
         #: None if callers need not be identified.
         self.identify = identify
-        #: Size of the unidentified callers' requests that are being answered.
-        self.answering_bytes = 0
-        self._unfinished_bytes = 0
+        self.is_blocking = is_blocking
+        #: The calls of all agents together. Each server has its own, in `_reserves`.
+        self.calls = CallBudget(CALLS_SCALE)
+        self.unfinished = Budget(self.settings.unfinished_bytes_max, "unfinished requests")
+        self.unsent = Budget(self.settings.unsent_bytes_max, "unread answers")
+        self.warn = RareWarning(logger)
         self.admit = admit
         self._socket: socket.socket | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._sessions: set[_Session] = set()
-        self._per_address: Counter[str] = Counter()
+        #: The sessions of each address that were accepted after their Hello, oldest first.
+        self._welcomed: defaultdict[str, dict[_Session, Caller]] = defaultdict(dict)
+        #: The reserve of each server that was identified, by its id, with its IP address.
+        self._reserves: dict[str, tuple[str, CallBudget]] = {}
         #: Hosts that were already logged as refused, each with the reason.
         self._logged_hosts: set[tuple[str, str]] = set()
         self.end_reason = ""
@@ -136,7 +154,7 @@ class RpcServer:
         """Bind the port (0: any) and return it. Raises `ConfigError` if it is not available."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            self._socket = socket.create_server((host, port), family=family, backlog=_BACKLOG)
+            self._socket = socket.create_server((host, port), family=family, backlog=BACKLOG)
         except (OSError, OverflowError) as problem:
             reason = problem.strerror if isinstance(problem, OSError) else str(problem)
             raise ConfigError(
@@ -149,12 +167,17 @@ class RpcServer:
         """Serve until cancelled, then end all connections and cancel all handlers."""
         if self._socket is None:
             raise LocalProtocolError("bind first")
-        loop = asyncio.get_running_loop()
+        per_address_max = self.settings.connections_per_address_max
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
                 await self.security.wait_for_keys()
-                listener = await loop.create_server(lambda: _Session(self), sock=self._socket)
+                listener = Listener(
+                    "server",
+                    self._socket,
+                    partial(_Session, self),
+                    opening_per_address_max=lambda: per_address_max,
+                )
                 try:
                     while True:
                         await asyncio.sleep(self.settings.silence_max_s / 2)
@@ -196,17 +219,42 @@ class RpcServer:
 
     # Called by sessions
 
-    def add_session(self, session: _Session, address: str) -> bool:
-        """Add a connection. Returns False if its address already has too many."""
+    def add_session(self, session: _Session) -> bool:
+        """Add a connection. Returns False if this server has ended."""
         if self._has_ended:  # accepted before the end, but reported only now
             return False
-        if 0 < self.settings.connections_per_address_max <= self._per_address[address]:
-            logger.warning("too many connections from one address: peer=%s", address)
-            return False
-        self._per_address[address] += 1
         self._sessions.add(session)
         self.count("rpc.accept_conn")
         return True
+
+    def make_room(self, caller: Caller) -> bool:
+        """Return whether the caller's address may have one more connection.
+
+        A caller that names itself a server replaces the oldest connection of no known server. It
+        may lie, but servers must be able to connect before they can identify each other.
+        """
+        others = self._welcomed.get(caller.address, {})
+        if not 0 < self.settings.connections_per_address_max <= len(others):
+            return True
+        self.warn("too many connections from one address: peer=%s", caller.address)
+        oldest = min(others, key=lambda session: session.calls is not self.calls)
+        if caller.hello.server_id:
+            oldest.end()
+        return bool(caller.hello.server_id)
+
+    def welcome(self, session: _Session, caller: Caller) -> None:
+        """Count an accepted caller. If it is a known server, give it that server's reserve."""
+        server_id, sessions = caller.hello.server_id, {session: caller}
+        if caller.is_identified:
+            if self._reserves.get(server_id, ("",))[0] != caller.address:
+                self._reserves[server_id] = caller.address, CallBudget(CALLS_SCALE)
+            sessions = self._welcomed.get(caller.address, {})  # they may have come first
+        else:
+            self._welcomed[caller.address][session] = caller
+        for each, its_caller in list(sessions.items()):
+            address, reserve = self._reserves.get(its_caller.hello.server_id, ("", self.calls))
+            if address == caller.address and its_caller.may_be_server:
+                each.use_reserve(reserve)
 
     def log_refusal(self, host: str, reason: str) -> None:
         """Log a refused caller once per host and reason: agents call several times a second."""
@@ -217,37 +265,11 @@ class RpcServer:
         self._logged_hosts.add((host, reason))
         logger.warning("%s: peer=%s", reason, host)
 
-    def count_answered(self, size: int) -> None:
-        """Subtract an unidentified caller's request of `size` bytes that was answered."""
-        self.answering_bytes -= size
-
-    def count_unfinished(self, more: int) -> None:
-        """Add `more` bytes of an unfinished request (or subtract them), and enforce the limit."""
-        self._unfinished_bytes += more
-        while self._unfinished_bytes > self.settings.strangers_bytes_max:
-            self._end_largest_request()
-
-    def _end_largest_request(self) -> None:
-        """End the largest unfinished request of the host that has the most unfinished bytes.
-
-        So a host that fills the memory does not displace the ordinary request of another agent.
-        """
-        by_host: Counter[str] = Counter()
-        for session in self._sessions:
-            by_host[session.host] += session.unfinished_bytes
-        largest = max(self._sessions, key=lambda s: (by_host[s.host], s.unfinished_bytes))
-        logger.warning(
-            "too many unfinished requests, closing one: peer=%s bytes=%d",
-            largest.host,
-            largest.unfinished_bytes,
-        )
-        largest.end()
-
     def remove_session(self, session: _Session, address: str) -> None:
         self._sessions.remove(session)
-        self._per_address[address] -= 1
-        if not self._per_address[address]:
-            del self._per_address[address]
+        self._welcomed[address].pop(session, None)
+        if not self._welcomed[address]:
+            del self._welcomed[address]
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         assert self._tasks is not None, "sessions end before the tasks do"
@@ -257,8 +279,8 @@ class RpcServer:
 class _Session(asyncio.Protocol):
     """One accepted connection."""
 
-    def __init__(self, server: RpcServer) -> None:
-        self._server = server
+    def __init__(self, server: RpcServer, accepted: Accepted) -> None:
+        self._server, self._accepted = server, accepted
         self._loop = asyncio.get_running_loop()
         self._stream = Stream(Side.ACCEPTOR, server.hello, server.settings.limits)
         self._caller: Caller | None = None
@@ -269,20 +291,22 @@ class _Session(asyncio.Protocol):
             self._channel = channel.AcceptingChannel(server.security)
         self._is_outdated = self._is_flush_due = False
         self._entered = False
-        self.host = ""
+        self.host, port = accepted.peer
+        #: Each connection is a caller of its own, because several agents may share an address.
+        self._path = (*accepted.caller, f"{self.host}:{port}")
+        self.calls = server.calls
+        self._unfinished = Claim(server.unfinished, self._path, self.end)
+        self._unsent = Claim(server.unsent, self._path, self.end)
+        self._is_writing_paused = False
         #: The tasks of the requests that are not answered yet.
         self.answering: dict[int, asyncio.Task[None]] = {}
         self._identifying: asyncio.Task[None] | None = None
         self._heard_at = self._loop.time()
-        #: Size of a request that has partly arrived; stays 0 for identified callers.
-        self.unfinished_bytes = 0
         self._frame_deadline = math.inf
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        peername = transport.get_extra_info("peername") or ("", 0)
-        self.host = str(peername[0])
-        self._entered = self._server.add_session(self, self.host)
+        self._entered = self._server.add_session(self)
         if not self._entered:
             self._transport.abort()
             return
@@ -313,7 +337,7 @@ class _Session(asyncio.Protocol):
             )
             self.end()
         except RemoteProtocolError as problem:
-            logger.warning("peer broke the protocol: peer=%s error=%s", self.host, problem)
+            self._server.warn("peer broke the protocol: peer=%s error=%s", self.host, problem)
             self.end()
         else:
             for frame in frames:
@@ -329,15 +353,24 @@ class _Session(asyncio.Protocol):
             self._frame_deadline = math.inf
         elif is_new or self._frame_deadline == math.inf:
             self._frame_deadline = self._heard_at + self._server.settings.frame_timeout_s
-        if self._caller is None or not self._caller.is_identified:
-            more, self.unfinished_bytes = size - self.unfinished_bytes, size
-            self._server.count_unfinished(more)
+        self._hold(self._unfinished, size)
+
+    def _hold(self, memory: Claim, size: int) -> None:
+        if self._entered and not (self._caller and self._caller.is_identified):
+            memory.resize(size)
 
     def pause_writing(self) -> None:
+        self._is_writing_paused = True
         self._transport.pause_reading()
 
     def resume_writing(self) -> None:
+        self._is_writing_paused = False
+        self._unsent.release()
         self._transport.resume_reading()
+
+    def use_reserve(self, calls: CallBudget) -> None:
+        self.calls = calls
+        self._accepted.establish(_SERVERS)
 
     def check(self) -> None:
         """End the connection if the peer is silent, or takes too long to send one request."""
@@ -369,13 +402,14 @@ class _Session(asyncio.Protocol):
     def connection_lost(self, problem: Exception | None) -> None:
         """Cancel the handlers, and call the caller's `on_end` callbacks."""
         self._stream.close()
+        self._accepted.release()
         if not self._entered:
             return
         self._entered = False
         self._handshake.cancel()
         self._server.remove_session(self, self.host)
-        self._server.count_unfinished(-self.unfinished_bytes)
-        self.unfinished_bytes = 0
+        self._unfinished.release()
+        self._unsent.release()
         if self._identifying is not None:
             self._identifying.cancel()
         for task in list(self.answering.values()):
@@ -415,8 +449,10 @@ class _Session(asyncio.Protocol):
             self._refuse(reason)
         elif hello.nonce and self._server.identify is not None:
             self._identifying = self._server.spawn(self._identify(caller, self._server.identify))
-        else:
+        elif self._server.make_room(caller):
             self._welcome(caller)
+        else:
+            self._refuse("too many connections from this address (limits.rpc_max_conns_per_client)")
 
     async def _identify(self, caller: Caller, identify: Identify) -> None:
         try:
@@ -445,19 +481,15 @@ class _Session(asyncio.Protocol):
     def _welcome(self, caller: Caller) -> None:
         self._caller = caller
         self._stream.welcome()
+        if caller.is_identified:
+            self._unfinished.release()
+            self._accepted.exempt()
+        else:
+            self._accepted.establish()
+        self._server.welcome(self, caller)
 
     def _handle_request(self, request: stream.RpcRequest) -> None:
-        assert self._caller is not None, "requests come after Hello"
-        size = 0 if self._caller.is_identified else len(request.body)
-        if self._server.answering_bytes + size > self._server.settings.strangers_bytes_max:
-            busy = Overloaded("this server has too many large requests to answer; retry later")
-            self._stream.fail(request.id, fault_of(busy))
-            return
-        self._server.answering_bytes += size
-        task = self._server.spawn(self._answer(request))
-        if size:
-            task.add_done_callback(lambda _: self._server.count_answered(size))
-        self.answering[request.id] = task
+        self.answering[request.id] = self._server.spawn(self._answer(request))
 
     def _handle_notice(self, notice: stream.RpcNotice) -> None:
         assert self._caller is not None, "notices come after Hello"
@@ -474,13 +506,18 @@ class _Session(asyncio.Protocol):
     async def _answer(self, request: stream.RpcRequest) -> None:
         assert self._caller is not None, "requests come after Hello"
         self._server.count("rpc.request")
+        current_caller.set(() if self._caller.is_identified else self._path)
         body = b""
         try:
             self._server.validate_method(self._caller, request.method)
             handler = self._server.handlers.get(request.method)
             if handler is None:
                 raise NotFound(f"unknown RPC method {request.method!r}")
-            body = await handler(self._caller, request.body)
+            body = await self.calls.run(
+                len(request.body),
+                partial(handler, self._caller, request.body),
+                blocks=self._server.is_blocking(request.method, request.body),
+            )
         except RegistryError as problem:
             self._server.count("rpc.request_error")
             self._stream.fail(request.id, fault_of(problem))
@@ -508,3 +545,5 @@ class _Session(asyncio.Protocol):
         data = self._stream.data_to_send()
         if data := self._channel.send(data) if self._channel else data:
             self._transport.write(data)
+            if self._is_writing_paused:
+                self._hold(self._unsent, self._transport.get_write_buffer_size())

@@ -155,8 +155,9 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
     request_bytes_max: int = 2 << 20
     #: The largest Hello, and so all that an acceptor buffers for a host before it is accepted.
     hello_bytes_max: int = 4096
-    #: Open requests: more than the blocking queries of an agent with thousands of watchers.
-    requests_max: int = 16_384
+    #: Open requests: more than the blocking reads and the other calls that an agent allows its
+    #: clients (`registry.shares`), so that its own calls always fit.
+    requests_max: int = 32_768
 
 
 class Stream:

@@ -34,7 +34,9 @@ from registry.server.rpc.calls import (
     RelayCall,
     with_token,
 )
+from registry.server.rpc.fair_calls import FairTarget
 from registry.server.rpc.server_list import ServerList
+from registry.shares import CallBudget
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.values.coordinates import Coordinate
@@ -134,7 +136,8 @@ class DatacenterClients:
             assert address is not None, "the list has one entry per server"
             try:
                 async with asyncio.timeout(limit_s):
-                    return await path.connections.call(address, call.relayed, call.content)
+                    target = FairTarget(await path.connections.connect(address), path.calls)
+                    return await target.call(call.relayed, call.content)
             except Unreachable as problem:
                 reasons.append(str(problem))
             except (ConnectionLost, TimeoutError) as problem:
@@ -161,7 +164,7 @@ class DatacenterClients:
             # this address is detected. It has no server id, because this server is not a Raft peer
             # of that cluster.
             pool = Pool(Hello(datacenter, self._member_name), self.settings)
-            path = _Path(pool, ServerList(random.Random()))
+            path = _Path(pool, ServerList(random.Random()), CallBudget())
             self._paths[datacenter] = path
             if self._tasks is not None:
                 self._tasks.create_task(path.connections.run(), name=f"rpc-pool-{datacenter}")
@@ -171,6 +174,7 @@ class DatacenterClients:
 class _Path(msgspec.Struct, frozen=True):
     connections: Pool
     servers: ServerList
+    calls: CallBudget
 
 
 def nearest_first(

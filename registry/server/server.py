@@ -60,6 +60,7 @@ from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
 from registry.server.validation import plugin_refusal
+from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import AclCommand, acl_index
 from registry.state.base import (
@@ -178,6 +179,8 @@ class Server:
         #: The current address of a server by its id; the Raft configuration may not have it yet.
         self.address_of = network.addresses.address_of
         facts, hold_s = settings.facts, settings.hold_timeout_s
+        #: Three quarters of what consensus takes. The rest is for the leader's own commands.
+        self._proposals = CallBudget(scale=3)
         self.forwarding = Forwarding(driver, network.pool, self.address_of, hold_s)
         self.datacenters: DatacenterClients = DatacenterClients(
             facts.datacenter,
@@ -355,10 +358,13 @@ class Server:
         # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
         if checked is not None and acl_index(self.machine.reader):
             entry = Rechecked.around(stamped, checked)
-        applied = self.driver.submit(encode_command(entry))
-        if kind in SESSION_COMMANDS:
-            applied = self.duties.observe(stamped, applied)
-        result = await applied
+        data = encode_command(entry)
+
+        def submit() -> Awaitable[Any]:
+            applied = self.driver.submit(data)
+            return self.duties.observe(stamped, applied) if kind in SESSION_COMMANDS else applied
+
+        result = await self._proposals.run(len(data), submit)
         if type(command) is GiveOrder:
             self.on_order(command.node)
         return result

@@ -63,6 +63,7 @@ from rocksdict import (
     WriteBatch,
 )
 
+from registry import open_files
 from registry.errors import Corrupt, DamagedStore, DiskFull, Locked, StorageError
 from registry.private_files import make_private_directory
 from registry.storage.format import check_format
@@ -188,7 +189,7 @@ def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(0.01)
     options.set_max_manifest_file_size(16 * MIB)
-    options.set_max_open_files(_OPEN_FILES_MAX)
+    options.set_max_open_files(min(_OPEN_FILES_MAX, open_files.reserve() // 4))
     options.set_max_background_jobs(2)
     # Delete files in the background instead of in the thread that drops an iterator.
     options.set_avoid_unnecessary_blocking_io(True)

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from typing import TypeVar
+
+from registry.errors import RegistryError
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +82,14 @@ async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(5):
         while not condition():  # noqa: ASYNC110 - there is no event for it
             await asyncio.sleep(0.002)
+
+
+async def outcome_of(work: Awaitable[T]) -> T | RegistryError:
+    """Return the result or the error, so that the task of `work` does not end its group."""
+    try:
+        return await work
+    except RegistryError as error:
+        return error
 
 
 @asynccontextmanager

@@ -90,7 +90,7 @@ class Endpoint:
         return json_response([each for task in found for each in task.result()])
 
     async def _groups(self, search: _Search, service: str) -> tuple[msgspec.Raw, ...]:
-        async with self._request_slots:
+        async with search.slots, self._request_slots:
             index, body = await search.get(key_path("/v1/health/service", service))
         key, now = (service, search.key), time.monotonic()
         # The same index has other instances after the rights of the token have changed.
@@ -114,6 +114,8 @@ class _Search:
     def __init__(self, context: PluginContext, request: ApiRequest) -> None:
         query = request.query
         self.context = context
+        #: A request with thousands of services must not queue them all before other requests.
+        self.slots = asyncio.Semaphore(CONCURRENT_MAX)
         self._dc = [("dc", value) for value in query.get_all("dc")[:1]]
         self._tags = set(query.get_all("tag"))
         self._parameters = [

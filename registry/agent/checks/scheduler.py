@@ -20,6 +20,7 @@ from registry.config.definition_rules import STATUSES
 from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult, CheckRunner
+from registry.shares import outgoing_slots
 from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
@@ -95,7 +96,7 @@ class StartQueue:
 async def run_once(runner: CheckRunner, check_id: str, timeout_ns: int) -> CheckResult:
     """Run the check once, with a time limit. Every error becomes a critical result."""
     try:
-        async with asyncio.timeout(timeout_ns / SECOND):
+        async with outgoing_slots("checks"), asyncio.timeout(timeout_ns / SECOND):
             result = await runner.run()
     except TimeoutError:
         logger.warning("Timed out running check: check=%s", check_id)

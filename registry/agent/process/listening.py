@@ -21,9 +21,7 @@ import msgspec
 from registry.agent.process.host import socket_owner
 from registry.config.values import AgentConfig, UnixSockets
 from registry.errors import ConfigError
-
-#: Most connections that the kernel queues until the server accepts them.
-BACKLOG = 4096
+from registry.open_files import BACKLOG
 
 _REASONS = {
     errno.EADDRINUSE: "the port is taken; stop the other program or choose another port",

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import uvloop
 
+from registry import open_files
 from registry.agent.node import AgentNode, FrontEnds
 from registry.agent.process import logs
 from registry.agent.process.banner import start_banner
@@ -41,6 +42,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
 
     Raises `RegistryError` with one line if the agent cannot start or fails.
     """
+    open_files.raise_limit()
     loaded = startup.loaded
     tap = logs.LogTap()
     logs.configure(loaded.config, tap)

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 
 from registry.errors import NotFound, Rejected
+from registry.listener import Listener
 from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import (
     JoinFinished,
@@ -62,7 +63,7 @@ class GossipPool:
         self._ring: Keyring | None = None
         self._live = live = LiveCore(settings)
         self._log = live.log
-        self._tcp: asyncio.Server | None = None
+        self._tcp: Listener | None = None
         self._inbox = PacketInbox(live.wake.set)
         self._listeners = Listeners()
         self._files = PoolFiles(live)
@@ -88,7 +89,7 @@ class GossipPool:
             self._live.begin((host, port or bound[1]), ring, snapshot)
             loop = asyncio.get_running_loop()
             await loop.create_datagram_endpoint(lambda: self._inbox, sock=udp)
-            self._tcp = await asyncio.start_server(self._streams.accept, sock=tcp)
+            self._tcp = self._streams.listen(tcp)
         except BaseException:
             udp.close()
             tcp.close()

@@ -11,22 +11,28 @@ Source: gossip.md, section 2.7.
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 from registry.errors import RemoteProtocolError
-from registry.membership.addresses import Address, format_address
+from registry.listener import Accepted, Listener, StreamProtocol
+from registry.membership.addresses import format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
+from registry.shares import Budget, Claim, expire, outgoing_slots
 
 #: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
 SHORT_BYTES: Final = 4096
 
 #: Limit for the received bytes of all long messages that are not yet handled.
 LONG_BYTES_MAX: Final = 48 << 20
+
+#: Most incoming connections, including those whose message has not arrived yet.
+CONNECTIONS_MAX: Final = 4 * STREAMS_MAX
 
 _CHUNK_BYTES = 64 << 10
 
@@ -37,48 +43,63 @@ class Streams:
     def __init__(self, live: LiveCore) -> None:
         self._live = live
         self._serving = 0
-        self._memory = MemoryLimit()
+        self._memory = Budget(LONG_BYTES_MAX, "long gossip messages")
 
     # Incoming streams.
 
-    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        peer: tuple[Any, ...] = writer.get_extra_info("peername") or ("", 0)
-        is_welcome = self._serving < STREAMS_MAX and self._live.settings.allows(peer[0])
-        if not is_welcome or self._live.group is None:
+    def listen(self, sock: socket.socket) -> Listener:
+        name = f"{self._live.settings.label.upper()} gossip"
+        make = partial(StreamProtocol, self._accept)
+        return Listener(name, sock, make, connections_max=CONNECTIONS_MAX)
+
+    def _accept(
+        self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        if self._live.group is None or not self._live.settings.allows(accepted.peer[0]):
             writer.transport.abort()
-            return
-        self._serving += 1
-        self._live.spawn(self._serve(reader, writer, (peer[0], peer[1])))
+        else:
+            self._live.spawn(self._serve(accepted, reader, writer))
 
     async def _serve(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, source: Address
+        self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         settings, log, swim = self._live.settings, self._live.log, self._live.running.swim
         try:
-            async with asyncio.timeout(settings.swim.stream_timeout_ms / 1000):
-                with self._memory.reserve() as received:
+            async with asyncio.timeout(settings.swim.stream_timeout_ms / 1000) as limit:
+                with self._memory.claim(accepted.caller, 0, partial(expire, limit)) as memory:
+                    received = count_received(memory)
                     request = await read_message(reader, received, swim.envelope.refuses_stream)
                     if request:
-                        result = await self._decode(request)
-                        answer = await self._run_steps(swim.handle_request(result))
-                        if answer is not None:
-                            writer.write(await seal(answer))
-                            await writer.drain()
+                        accepted.establish()
+                        await self._answer(request, writer)
                 writer.close()
                 await writer.wait_closed()
         except (OSError, TimeoutError, RemoteProtocolError) as problem:
             settings.meter.count("memberlist.tcp.failed")
-            log.debug("a stream failed: peer=%s reason=%s", format_address(source), problem)
+            log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), problem)
+        finally:
+            writer.transport.abort()
+
+    async def _answer(self, request: bytes, writer: asyncio.StreamWriter) -> None:
+        if self._serving >= STREAMS_MAX:
+            raise RemoteProtocolError("too many messages at a time")
+        self._serving += 1
+        try:
+            result = await self._decode(request)
+            answer = await self._run_steps(self._live.running.swim.handle_request(result))
+            reply = b"" if answer is None else await seal(answer)
+            if reply and not writer.is_closing():
+                writer.write(reply)
+                await writer.drain()
         finally:
             self._serving -= 1
-            writer.transport.abort()
 
     # Outgoing streams.
 
     async def exchange(self, request: OpenStream) -> None:
         """Send the request, and pass the reply or the failure to the core."""
         try:
-            async with asyncio.timeout(request.timeout_ms / 1000):
+            async with asyncio.timeout(request.timeout_ms / 1000), outgoing_slots("gossip"):
                 reply = await exchange_message(request)
         except (OSError, RemoteProtocolError) as problem:
             address = format_address(request.address)
@@ -163,31 +184,14 @@ def dial_error(problem: Exception) -> str:
     return f"the peer speaks another protocol, use the port serf_lan or serf_wan: {problem}"
 
 
-class MemoryLimit:
-    """Limits the memory for long messages of all streams together."""
+def count_received(memory: Claim) -> Callable[[int], None]:
+    """Return the function that counts the received bytes of one message. Short ones are free."""
+    total = 0
 
-    def __init__(self) -> None:
-        self._taken = 0
+    def received(byte_count: int) -> None:
+        nonlocal total
+        total += byte_count
+        if total > SHORT_BYTES:
+            memory.resize(total)
 
-    @contextmanager
-    def reserve(self) -> Iterator[Callable[[int], None]]:
-        """Count one stream, from its first byte until its message has been handled.
-
-        Yields the function that counts received bytes. Beyond the limit it raises
-        `RemoteProtocolError`.
-        """
-        total = reserved = 0
-
-        def received(byte_count: int) -> None:
-            nonlocal total, reserved
-            total += byte_count
-            if total > SHORT_BYTES:
-                if self._taken + total - reserved > LONG_BYTES_MAX:
-                    raise RemoteProtocolError("too many long messages at a time")
-                self._taken += total - reserved
-                reserved = total
-
-        try:
-            yield received
-        finally:
-            self._taken -= reserved
+    return received

@@ -33,6 +33,8 @@ from registry.raft.membership import ChangePending
 from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
 from registry.server.rpc.calls import LeaderCall, with_token
+from registry.server.rpc.fair_calls import FairTarget
+from registry.shares import CallBudget
 
 if TYPE_CHECKING:
     from registry.server.consensus import Consensus
@@ -102,6 +104,7 @@ class Forwarding:
 
     def __post_init__(self) -> None:
         self._random = random.Random()
+        self._calls = CallBudget()
         self._changed = asyncio.Event()
         #: Time limits of the requests that wait for another server, with the id of that server.
         self._waiting: dict[asyncio.Timeout, str] = {}
@@ -159,7 +162,7 @@ class Forwarding:
                         hold = hold or self._hold(hold_s)
                         connection = await hold.spend(self.pool.connect(address))
                     assert connection is not None, "no time limit was set for this wait"
-                    sent = forwarded.send(with_token(connection, token))
+                    sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
                     return await self._at(leader, sent, limit_s)
             except (NotLeader, Unreachable):
                 refusal = None  # nothing was executed

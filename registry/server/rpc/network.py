@@ -15,6 +15,7 @@ from registry.rpc.stream import Hello
 from registry.server.members import server_of
 from registry.server.rpc import identification, raft_transport
 from registry.server.rpc.addresses import AddressBook
+from registry.server.rpc.fair_calls import is_blocking
 from registry.server.rpc.identification import Identification
 from registry.server.rpc.raft_transport import RpcTransport, wrong_server
 from registry.values.members import Member, MemberStatus
@@ -62,7 +63,11 @@ class ServerNetwork:
         self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
         self._identification = Identification(settings.server_id, self.addresses, self.pool)
         self.rpc = RpcServer(
-            self.hello, admit=self._admit, identify=self._identify, settings=settings.rpc
+            self.hello,
+            admit=self._admit,
+            identify=self._identify,
+            is_blocking=is_blocking,
+            settings=settings.rpc,
         )
         self.rpc.serve(
             {identification.METHOD: self.transport.nonces.vouch},

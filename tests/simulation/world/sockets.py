@@ -98,6 +98,11 @@ class Socket:
         data, sender = self.waiting.popleft()
         return data[:size], [], 0, sender
 
+    def accept(self) -> tuple[Stream, Address]:
+        if not self.waiting:
+            raise BlockingIOError
+        return self.waiting.popleft()
+
     async def take(self) -> tuple[Any, Address]:
         """Wait for the next datagram or connection."""
         arrived = asyncio.Event()
@@ -156,8 +161,11 @@ class SocketCalls:
         listener.arrive(ours.peer, local)
         return ours
 
-    async def sock_accept(self, sock: Socket) -> tuple[Stream, Address]:
-        return await sock.take()
+    async def connect_accepted_socket(
+        self, factory: Callable[[], Any], sock: Stream
+    ) -> tuple[Stream, Any]:
+        sock.attach(protocol := factory())
+        return sock, protocol
 
     def add_reader(self, sock: Socket, reader: Callable[..., object], *arguments: Any) -> None:
         sock.set_reader(lambda: reader(*arguments))

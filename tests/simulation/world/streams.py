@@ -46,6 +46,12 @@ class Stream(asyncio.Transport):
         self.resume_reading()
         protocol.connection_made(self)
 
+    def setblocking(self, flag: bool) -> None:
+        """No call ever blocks."""
+
+    def shutdown(self, how: int) -> None:
+        self._arrive(_Flag.RESET)
+
     # -- sending -----------------------------------------------------------------------------
 
     def write(self, data: Any) -> None:

@@ -156,22 +156,16 @@ async def test_a_silent_connection_is_closed(monkeypatch: pytest.MonkeyPatch) ->
         await writer.wait_closed()
 
 
-async def test_the_number_of_connections_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_connection_displaces_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 2)
     async with serving(make_facade(backend=await backend_with())) as running:
         held = [await asyncio.open_connection(HOST, running.port) for _ in range(3)]
         async with asyncio.timeout(5):
-            assert await held[2][0].read() == b""
+            assert await held[0][0].read() == b""
+        await ask(running.port, over_tcp=True)
         for _, writer in held:
             writer.close()
             await writer.wait_closed()
-        async with asyncio.timeout(5):
-            while True:
-                try:
-                    await ask(running.port, over_tcp=True)
-                    break
-                except (EOFError, OSError):
-                    continue  # the server has not noticed yet that the others have disconnected
 
 
 async def test_a_client_that_does_not_read_is_disconnected(

@@ -17,11 +17,14 @@ from registry.plugins.record import (
     GUARDED_MAX,
     PAUSE_S,
     PAUSE_S_MAX,
+    REQUESTS_MAX,
     Breaker,
     PluginRecord,
 )
 from registry.plugins.threads import OUTSTANDING_MAX
+from registry.shares import current_caller
 from support.campaign import assert_in_time
+from support.wire import outcome_of
 
 HOOK = "registry_something"
 
@@ -195,6 +198,28 @@ async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> N
     assert [call.result() for call in calls] == list(range(count))
     assert 0 < most <= GUARDED_MAX
     assert record.errors == []
+
+
+async def test_one_client_cannot_take_all_calls_of_a_plugin(record: PluginRecord) -> None:
+    async def hang() -> None:
+        await asyncio.Event().wait()
+
+    async def answer() -> str:
+        return "answered"
+
+    async with asyncio.TaskGroup() as group:
+        current_caller.set(("greedy",))
+        flood = [
+            group.create_task(outcome_of(record.call_for_client(HOOK, hang, limit_s=60)))
+            for _ in range(REQUESTS_MAX + 1)
+        ]
+        assert isinstance(await flood[0], Overloaded)
+        current_caller.set(("other",))
+        assert await record.call_for_client(HOOK, answer, limit_s=60) == "answered"
+        assert await record.call_guarded(HOOK, answer, limit_s=60) == "answered"
+        assert record.errors == []
+        for task in flood:
+            task.cancel()
 
 
 async def test_waiting_calls_end_when_the_breaker_opens(record: PluginRecord) -> None:

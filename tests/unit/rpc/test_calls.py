@@ -7,11 +7,12 @@ import logging
 import random
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Any, NoReturn
 
 import pytest
 
+from registry import shares
 from registry.errors import (
     ConfigError,
     ConnectionLost,
@@ -29,6 +30,7 @@ from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
+from support.wire import outcome_of
 
 CLIENT = Hello("dc1", "client")
 SERVER = Hello("dc1", "server")
@@ -708,23 +710,20 @@ async def part_of_a_request(address: str, size: int) -> AsyncIterator[asyncio.St
             await writer.wait_closed()
 
 
-async def test_unfinished_requests_share_a_memory_limit(
-    handlers: Handlers, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_unfinished_requests_share_a_memory_limit(handlers: Handlers) -> None:
     """The host with the most unfinished bytes loses its largest request. Others succeed."""
-    settings = RpcServerSettings(strangers_bytes_max=10_000)
+    settings = RpcServerSettings(unfinished_bytes_max=10_000)
     server, address = make_server(handlers, settings=settings)
     async with running(server):
         async with AsyncExitStack() as stack:
             for _ in range(5):
                 await stack.enter_async_context(part_of_a_request(address, 4000))
-            await until(lambda: caplog.text.count("too many unfinished requests, closing one") == 3)
-            assert server.connections == 2
+            await until(lambda: server.connections == 2)
             connection = await dial(address, CLIENT)
             assert await connection.call("echo", bytes(1500)) == b"client:" + bytes(1500)
             connection.close()
         await until(lambda: server.connections == 0)
-        assert server._unfinished_bytes == 0
+        assert server.unfinished.held == 0
 
 
 async def test_a_request_that_never_ends_times_out(
@@ -740,21 +739,68 @@ async def test_a_request_that_never_ends_times_out(
     assert "a request did not arrive in time" in caplog.text
 
 
-async def test_requests_that_are_being_answered_share_a_memory_limit(handlers: Handlers) -> None:
-    settings = RpcServerSettings(strangers_bytes_max=10_000)
-    server, address = make_server(handlers, settings=settings)
-    async with running(server):
-        connection = await dial(address, CLIENT)
-        async with asyncio.TaskGroup() as group:
-            waiting = [group.create_task(connection.call("wait", bytes(4000))) for _ in range(2)]
-            await until(lambda: handlers.waiting == 2)
-            with pytest.raises(Overloaded, match="too many large requests"):
-                await connection.call("wait", bytes(4000))
-            handlers.release.set()
-        assert [len(task.result()) for task in waiting] == [4000, 4000]
-        assert await connection.call("wait", bytes(4000)) == bytes(4000)
-        connection.close()
-        assert server.answering_bytes == 0
+def waits(method: str, body: bytes) -> bool:
+    return method == "wait"
+
+
+async def test_blocking_reads_of_one_agent_leave_room_for_all_others(handlers: Handlers) -> None:
+    server, address = make_server(handlers, is_blocking=waits)
+    async with running(server), AsyncExitStack() as stack:
+        group = await stack.enter_async_context(asyncio.TaskGroup())
+        greedy, other = [stack.enter_context(closing(await dial(address, CLIENT))) for _ in "ab"]
+        watching = group.create_task(outcome_of(other.call("wait", b"old")))
+        flood = [
+            group.create_task(outcome_of(greedy.call("wait", bytes(1_000_000)))) for _ in range(113)
+        ]
+        await until(lambda: sum(task.done() for task in flood) + handlers.waiting == 114)
+        assert 1 < handlers.waiting < 40
+        for connection in (other, greedy):
+            assert await connection.call("echo", bytes(1_000_000))
+        handlers.release.set()
+        assert await watching == b"old"
+        outcomes = await asyncio.gather(*flood)
+        assert {type(each) for each in outcomes} == {bytes, Overloaded}
+        assert server.calls.blocking.held == 0
+
+
+async def test_a_known_server_has_a_reserve(
+    handlers: Handlers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its forwarded reads stay, although it has more of them than any other caller."""
+
+    async def identify(hello: Hello, host: str) -> str:
+        return ""
+
+    monkeypatch.setattr(shares, "BLOCKING_MAX", 4)
+    settings = RpcServerSettings(connections_per_address_max=11)
+    server, address = make_server(handlers, is_blocking=waits, identify=identify, settings=settings)
+    async with running(server), AsyncExitStack() as stack:
+        group = await stack.enter_async_context(asyncio.TaskGroup())
+
+        async def connected(hello: Hello) -> Connection:
+            return stack.enter_context(closing(await dial(address, hello)))
+
+        agents = [await connected(CLIENT) for _ in range(11)]
+        follower = await connected(Hello("dc1", "follower", "id-1"))
+        await connected(Hello("dc1", "follower", "id-1", nonce="raft"))
+        forwarded = [group.create_task(outcome_of(follower.call("wait", b"f"))) for _ in range(4)]
+        flood = [group.create_task(outcome_of(agent.call("wait", b""))) for agent in agents[1:]]
+        await until(lambda: sum(task.done() for task in flood) == 2)
+        handlers.release.set()
+        assert await asyncio.gather(*forwarded) == [b"f"] * 4
+        assert agents[0].has_ended
+
+
+async def test_a_caller_that_reads_no_answers_loses_its_connection(handlers: Handlers) -> None:
+    server, address = make_server(handlers, settings=RpcServerSettings(unsent_bytes_max=4 << 20))
+    async with running(server), asyncio.TaskGroup() as group:
+        with closing(await dial(address, CLIENT)) as deaf:
+            assert deaf._transport is not None
+            deaf._transport.pause_reading()
+            for _ in range(40):
+                group.create_task(outcome_of(deaf.call("big", b"1000000")))
+            await until(lambda: server.connections == 0)
+        assert server.unsent.held == 0
 
 
 def test_a_request_has_room_for_the_largest_command() -> None:

@@ -177,10 +177,14 @@ async def test_a_connection_ends_when_its_proof_is_outdated(
 
 
 async def test_the_limits_of_the_server_port() -> None:
-    for limit, expected in ((1, "without a greeting"), (0, "plain")):
-        async with listening({"limits": {"rpc_max_conns_per_client": limit}}) as (_, port):
-            with closing(await dial(f"127.0.0.1:{port}", HELLO)):
-                assert expected in await attempt(port, RpcSecurity())
+    client = Hello(HELLO.datacenter, "client")
+    async with listening({"limits": {"rpc_max_conns_per_client": 1}}) as (_, port):
+        first = await dial(f"127.0.0.1:{port}", client)
+        with closing(first), pytest.raises(Unreachable, match="too many connections from this"):
+            await dial(f"127.0.0.1:{port}", client)
+    async with listening({"limits": {"rpc_max_conns_per_client": 0}}) as (_, port):
+        with closing(await dial(f"127.0.0.1:{port}", client)):
+            (await dial(f"127.0.0.1:{port}", client)).close()
     async with listening(ENCRYPT | {"limits": {"rpc_handshake_timeout": "20ms"}}) as (_, port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         with closing(writer):

@@ -2,26 +2,16 @@
 
 from __future__ import annotations
 
-import pytest
-
-from registry.errors import RemoteProtocolError
-from registry.membership.shell.streams import LONG_BYTES_MAX, SHORT_BYTES, MemoryLimit
+from registry.membership.shell.streams import SHORT_BYTES, count_received
+from registry.shares import Budget, Claim
 
 
-def test_long_messages_share_a_memory_limit() -> None:
-    limit = MemoryLimit()
-    with limit.reserve() as one:
-        one(LONG_BYTES_MAX - SHORT_BYTES)
-        with limit.reserve() as other:
-            other(SHORT_BYTES)
-            with pytest.raises(RemoteProtocolError, match="too many long messages"):
-                other(1)
-    with limit.reserve() as later:
-        later(LONG_BYTES_MAX)
-
-
-def test_short_messages_are_always_accepted() -> None:
-    limit = MemoryLimit()
-    with limit.reserve() as one, limit.reserve() as other:
-        one(LONG_BYTES_MAX)
-        other(SHORT_BYTES)
+def test_long_messages_share_a_memory_limit_and_short_ones_are_free() -> None:
+    budget, ended = Budget(10 * SHORT_BYTES, "messages"), list[str]()
+    longest = count_received(Claim(budget, ("a",), lambda: ended.append("longest")))
+    other = count_received(Claim(budget, ("b",), lambda: ended.append("other")))
+    longest(10 * SHORT_BYTES)
+    other(SHORT_BYTES)
+    assert ended == []
+    other(1)
+    assert (ended, budget.held) == (["longest"], SHORT_BYTES + 1)

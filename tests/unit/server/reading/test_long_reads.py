@@ -10,14 +10,14 @@ from itertools import pairwise
 import pytest
 
 from registry.background import Pace
-from registry.errors import Overloaded, TimedOut
+from registry.errors import TimedOut
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.server.reading import long_reads
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
 from registry.server.rpc import kept_pages
-from registry.server.rpc.kept_pages import ANSWERS_MAX, KeptPages
+from registry.server.rpc.kept_pages import KeptPages
 from registry.state import pages
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
@@ -192,12 +192,15 @@ class TestKeptPages:
         with pytest.raises(TimedOut):
             kept.take(caller, handle)
 
-    async def test_open_answers_per_caller_are_limited(self, caller: Caller) -> None:
+    async def test_abandoned_answers_make_room_for_new_ones(
+        self, caller: Caller, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(kept_pages, "KEPT_BYTES_MAX", 1 << 20)
         kept = KeptPages()
-        for _ in range(ANSWERS_MAX):
-            kept.keep(caller, pages_of(1))
-        with pytest.raises(Overloaded):
-            kept.keep(caller, pages_of(1))
+        handles = [kept.keep(caller, pages_of(1)) for _ in range(200)]
+        assert kept.take(caller, handles[-1])
+        with pytest.raises(TimedOut):
+            kept.take(caller, handles[0])
 
     async def test_pages_are_dropped_when_the_caller_disconnects(self, caller: Caller) -> None:
         kept = KeptPages()
