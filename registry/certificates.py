@@ -6,11 +6,14 @@ Keys are ECDSA P-256. Keys and certificates are PEM text. This module loads slow
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -24,6 +27,8 @@ CLOCK_SKEW = timedelta(minutes=5)
 
 #: RFC 5280, appendix A.
 _COMMON_NAME_BYTES_MAX = 64
+
+_PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
 
 def new_key() -> str:
@@ -87,6 +92,42 @@ def dns_names_of(certificate: str) -> list[str]:
         if isinstance(extension.value, x509.SubjectAlternativeName):
             return [name.lower() for name in extension.value.get_values_for_type(x509.DNSName)]
     return []
+
+
+def read_certificate_files(files: Iterable[Path]) -> dict[x509.Certificate, Path]:
+    """Return the certificates of these files in order. Skips what cannot be read."""
+    found = {}
+    for file in files:
+        with suppress(OSError):
+            for block in _PEM_BLOCK.findall(file.read_bytes()):
+                with suppress(ValueError, x509.InvalidVersion):
+                    found[x509.load_pem_x509_certificate(block)] = file
+    return found
+
+
+def lifetime_of(certificate: x509.Certificate) -> tuple[int, int]:
+    """Return its start and its end in seconds since 1970."""
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return int(start.timestamp()), int(end.timestamp())
+
+
+def chain_of(leaf: x509.Certificate, known: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Return a certificate and its issuers. Of a renewed issuer, the one that ends last."""
+    chain = [leaf]
+    while not _has_issued(chain[-1], chain[-1]):
+        issuers = [each for each in known if each not in chain and _has_issued(each, chain[-1])]
+        if not issuers:
+            break
+        chain.append(max(issuers, key=lambda each: each.not_valid_after_utc))
+    return chain
+
+
+def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False
+    return True
 
 
 def _builder(

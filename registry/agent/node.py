@@ -24,6 +24,8 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol, TextIO
 
 from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.tokens import AgentTokens
+from registry.agent.clock import LoopClock
+from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.facade import AgentFacade, Backend, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
@@ -275,9 +277,13 @@ class AgentNode:
         faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = StandingTasks(partial(feed, self._metrics))
         metrics_feed.replace(self._metrics_sinks())
+        expiries = ExpiryWarnings(
+            lambda: facade.config, pools.announce_expiries, self._metrics, LoopClock()
+        )
 
         def on_config() -> None:
             role.configure(facade)
+            expiries.reloaded()
             for face in faces:
                 face.configure(facade)
 
@@ -304,6 +310,7 @@ class AgentNode:
                 tasks = [group.create_task(part.run()) for part in (pools, local, sync, watches)]
                 if facade.resolver is not None:
                     tasks.append(group.create_task(facade.resolver.run()))
+                warning = group.create_task(expiries.run())
                 await is_set_within(sync.has_caught_up, OWN_CHECKS_WAIT_S)
                 for face in faces:
                     await face.start()
@@ -330,8 +337,8 @@ class AgentNode:
                     yield reloader
                 finally:
                     await lifecycle.stop()
-                for task in joins:
-                    task.cancel()  # a join would revoke the leave
+                for task in (*joins, warning):
+                    task.cancel()  # a join or new tags would revoke the leave
                 await self._stop_gracefully(role, pools)
                 self._left.set()
                 for face in faces:

@@ -104,10 +104,15 @@ def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> No
 
 def load_authorities(context: ssl.SSLContext, place: str) -> None:
     """Trust the certificates in a file, or in all files of a directory. Does nothing for ""."""
+    for file in authority_files(place):
+        context.load_verify_locations(file)
+
+
+def authority_files(place: str) -> list[Path]:
+    """Return the file `place`, or the files in that directory; none for ""."""
     path = Path(place)
-    for file in sorted(path.iterdir()) if place and path.is_dir() else [path]:
-        if place and not file.is_dir():
-            context.load_verify_locations(file)
+    files = sorted(path.iterdir()) if place and path.is_dir() else [path]
+    return [file for file in files if place and not file.is_dir()]
 
 
 def _limit_ciphers(context: ssl.SSLContext, suites: Sequence[str]) -> None:

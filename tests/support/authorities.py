@@ -18,14 +18,14 @@ VERIFY = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostn
 class FileAuthority:
     """An authority that writes its files to a new directory."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, days: float = 2) -> None:
         self.file = directory / "trusted" / "ca.pem"
         self.file.parent.mkdir(parents=True)
         self._paths = (directory / f"{number}.pem" for number in itertools.count())
         self.key = new_key()
-        self.file.write_text(new_authority(self.key, "test", timedelta(days=2)))
+        self.file.write_text(new_authority(self.key, "test", timedelta(days=days)))
 
-    def issue(self, name: str = "server.dc1.consul", minutes: int = 60) -> dict[str, Any]:
+    def issue(self, name: str = "server.dc1.consul", minutes: float = 60) -> dict[str, Any]:
         """Return the configuration keys of an agent with a new certificate."""
         key, cert_file, key_file = new_key(), next(self._paths), next(self._paths)
         certificate = new_certificate(

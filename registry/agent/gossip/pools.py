@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 import msgspec
@@ -24,6 +24,7 @@ from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEv
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
 from registry.server.rpc.calls import KeysCall
+from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
@@ -103,6 +104,12 @@ class Pools:
         if not is_outdated:
             del tags[OUTDATED_TAG]
         self.lan.set_tags(tags)
+
+    def announce_expiries(self, tags: Mapping[str, str]) -> None:
+        """Replace the tags that warn of this agent's certificates."""
+        own = self.lan.local_member().tags.items()
+        kept = {name: value for name, value in own if name not in EXPIRY_TAGS.values()}
+        self.lan.set_tags({**kept, **tags})
 
     def close(self) -> None:
         """Release the ports at once, as in a crash. Has no effect after `leave`."""

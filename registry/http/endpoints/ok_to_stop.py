@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TypedDict
 
 from registry.errors import Unavailable
@@ -10,11 +11,16 @@ from registry.http.operations import Answer, Parameter, Refusal
 from registry.http.params import DATACENTER
 from registry.http.targets import validate_datacenter
 from registry.server.autopilot import AutopilotReport
+from registry.server.members import server_of
 from registry.server.readiness import Verdict, judge
 from registry.server.rpc.calls import AutopilotCall
+from registry.values.certificate_expiry import announced_expiries
 from registry.values.members import Member
 
 routes = Routes()
+
+#: Thousands of agents may share an authority.
+_EXPIRIES_MAX = 10
 
 _NODE = Parameter(
     "node",
@@ -50,10 +56,15 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
     except Unavailable as error:
         verdict = Verdict(False, (f"The cluster accepts no writes now: {error}",))
+        try:
+            (await agent.rights()).validate("operator", "", "read")
+        except Unavailable:
+            members = []  # no server can check the token
     else:
         if (found := _verdict(report, members, node)) is None:
             raise (_UNKNOWN if is_local else _UNKNOWN_THERE).error(node)
         verdict = found
+    verdict = _with_expiries(verdict, members, node)
     body = {"OK": verdict.ok, "Reasons": verdict.reasons, "Warnings": verdict.warnings}
     return json_response(body, status=200 if verdict.ok else 409)
 
@@ -68,6 +79,28 @@ def _verdict(report: AutopilotReport, members: list[Member], node: str) -> Verdi
     if member is None:
         return None
     return Verdict(True, (f"{member.name} has no vote, so writes do not depend on it.",))
+
+
+def _with_expiries(verdict: Verdict, members: list[Member], node: str) -> Verdict:
+    """With an expired certificate, open connections may still work, but new ones fail."""
+    needed = {each.name for each in members if server_of(each) or _is_named(each, node)}
+    now_s, reasons, warnings = time.time(), [], []
+    for expiry in sorted(announced_expiries(members), key=lambda each: each.node not in needed):
+        text = f"{expiry.describe(now_s)}."
+        if expiry.at_s <= now_s and expiry.node in needed:
+            reasons.append(f"{text} Replace it and run `registry reload` there first.")
+        else:
+            warnings.append(text)
+    return Verdict(
+        verdict.ok and not reasons,
+        (*_shortened(reasons), *verdict.reasons),
+        (*verdict.warnings, *_shortened(warnings)),
+    )
+
+
+def _shortened(lines: list[str]) -> list[str]:
+    more = len(lines) - _EXPIRIES_MAX
+    return [*lines[:_EXPIRIES_MAX], f"And {more} more certificates."] if more > 0 else lines
 
 
 def _is_named(member: Member, node: str) -> bool:

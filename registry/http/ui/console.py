@@ -14,6 +14,7 @@ from registry.http.operations import OPEN, Answer, Parameter
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.shapes.views import View
+from registry.http.targets import validate_datacenter
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
 from registry.state.catalog.flapping import FlappingChecks
@@ -22,10 +23,12 @@ from registry.state.key_listings import COUNTED_MAX, KvCount
 from registry.state.locks import LockWaits
 from registry.state.recent import LastChange, LastChanges
 from registry.state.times import ChangeTimes
+from registry.values.certificate_expiry import announced_expiries
 
 routes = Routes()
 
 CHANGES_MAX = 12
+EXPIRIES_MAX = 100
 
 _KEY_PLUGINS = {"history", "appconfig"}
 
@@ -44,6 +47,12 @@ class FlappingObject(View, frozen=True):
 class OverviewObject(View, frozen=True):
     flapping: list[FlappingObject]
     waits_for_restart: tuple[str, ...]
+
+
+class ExpiryObject(View, frozen=True):
+    node: str
+    is_authority: bool
+    at_s: int
 
 
 class WaitObject(TypedDict):
@@ -180,6 +189,22 @@ async def overview(request: ApiRequest) -> OverviewObject:
     if pending and not (await agent.rights()).allows("agent", agent.node_name, "read"):
         pending = ()
     return OverviewObject(list(map(FlappingObject.of, found.value)), pending)
+
+
+@routes.get("/v1/internal/ui/certificates", DATACENTER)
+async def certificates(request: ApiRequest) -> list[ExpiryObject]:
+    """List the certificates that have expired or expire soon, the earliest first.
+
+    At most 100, and only in the agent's own datacenter. It needs no leader. `AtS` is in seconds
+    since 1970.
+    """
+    agent = request.agent
+    validate_datacenter(request)
+    if agent.datacenter != agent.config.datacenter:
+        return []
+    rights, found = await agent.rights(), announced_expiries(agent.membership.members())
+    shown = [each for each in found if rights.allows("node", each.node, "read")]
+    return list(map(ExpiryObject.of, shown[:EXPIRIES_MAX]))
 
 
 @routes.get("/v1/internal/ui/cluster", DATACENTER)

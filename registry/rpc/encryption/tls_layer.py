@@ -81,4 +81,8 @@ class TlsLayer:
 
 def _reason(problem: ssl.SSLError) -> str:
     text = getattr(problem, "verify_message", "") or getattr(problem, "reason", "")
+    if text == "certificate has expired":
+        return "its certificate has expired, or that of the CA"
+    if text and text.endswith("ALERT_CERTIFICATE_EXPIRED"):
+        return "it says that the caller's certificate has expired, or that of the CA"
     return (text or "the peer ended it").lower().replace("_", " ")

@@ -110,6 +110,7 @@ _CATALOG = [
     *_gets(SERVICE, "config/service-defaults", shows="<service>"),
     *_gets(SERVICE, "config/service-defaults/<service>"),
     *_gets(NODE, "internal/ui/summary", shows="<node>"),
+    *_gets("", "internal/ui/certificates"),
     *_gets("", "internal/ui/times?index=1 internal/ui/overview operator/usage"),
     _txn(NODE, "Node", "get", "<node_id>", Node={"Node": "<node>"}),
     _txn(NODE, "Node", "get", "<node_meta>", Node={"ID": "<node_id>"}),

@@ -56,6 +56,13 @@ export interface Noticed {
   WaitsForRestart: string[];
 }
 
+/** A certificate that has expired or expires soon. `AtS` is in seconds since 1970. */
+export interface Expiry {
+  Node: string;
+  IsAuthority: boolean;
+  AtS: number;
+}
+
 /** The minimum interval between requests for the totals. */
 const PAUSE_MS = 2000;
 
@@ -69,6 +76,7 @@ export class Now {
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
   noticed = $state.raw<Noticed | null>(null);
+  expiries = $state.raw<Expiry[]>([]);
   /** Undefined on Raft, and null if unknown. */
   log = $state.raw<LogStatus | null>();
   /** The error text while the servers do not answer. */
@@ -127,6 +135,11 @@ export class Now {
   }
 
   async #count(): Promise<void> {
+    // Not with the others: they wait for a leader, and an expired certificate may be why there is none.
+    get<Expiry[]>("/v1/internal/ui/certificates").then(
+      ({ value }) => (this.expiries = value),
+      () => (this.expiries = []),
+    );
     const [summary, servers, noticed] = await Promise.allSettled([
       get<Summary>("/v1/internal/ui/summary"),
       get<Servers>("/v1/operator/autopilot/state"),

@@ -23,16 +23,20 @@ export interface Trouble {
 const ALIVE = "serfHealth";
 
 const MINUTE_MS = 60_000;
+const DAY_MS = 24 * 60 * MINUTE_MS;
 
 export function troubles(now: Now): Trouble[] {
   const checks = [...now.failing.values()].flat();
   const isGone = (check: Check) => check.CheckID === ALIVE && check.Status === "critical";
   const servers = fromServers(now);
   const isNamed = (check: Check) => servers.some((trouble) => trouble.title === check.Node);
+  const expiries = certificates(now);
   return [
+    ...expiries.filter((each) => each.tone === "critical"),
     ...servers,
     ...checks.filter((check) => isGone(check) && !isNamed(check)).map(goneNode),
     ...fromChecks(checks.filter((check) => !isGone(check))),
+    ...expiries.filter((each) => each.tone === "warning"),
     ...flapping(now),
     ...waiting(now),
   ];
@@ -100,6 +104,25 @@ function line(check: Check, name: string): Trouble["lines"][number] {
   const first = check.Output.split("\n").find((text) => text.trim());
   const id = `${check.Node}/${check.CheckID}`;
   return { id, name, text: first?.trim() ?? t("noOutput"), index: check.ModifyIndex };
+}
+
+/** One problem for each date, because many agents share an authority. */
+function certificates({ expiries }: Now): Trouble[] {
+  return [...grouped(expiries, (each) => `certificate:${each.IsAuthority}:${each.AtS}`)].map(([id, group]) => {
+    const { Node: node, IsAuthority: isAuthority, AtS: atS } = group[0]!;
+    const leftMs = atS * 1000 - Date.now();
+    const days = Math.round(leftMs / DAY_MS);
+    const text = t("expiryAbout", { date: `${new Date(atS * 1000).toISOString().slice(0, 16).replace("T", " ")} UTC` });
+    return {
+      id,
+      tone: leftMs > 0 ? "warning" : "critical",
+      icon: "warning",
+      title: t(isAuthority ? "authority" : "certificate"),
+      about: leftMs <= 0 ? t("expired") : days ? t("expires", { n: days }) : t("expiresToday"),
+      address: router.to("nodes", node),
+      lines: group.map((each) => ({ id: each.Node, name: each.Node, text, index: 0 })),
+    };
+  });
 }
 
 function flapping({ noticed }: Now): Trouble[] {

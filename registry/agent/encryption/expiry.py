@@ -1,0 +1,132 @@
+"""Warns before the agent's certificate or that of its authority expires.
+
+The warning goes to the log and into the agent's gossip tags, where the web UI and `ok-to-stop` find
+it. The files are read when the TLS contexts read them: a new file counts only after a reload.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from registry.agent.clock import Clock, Wakeup
+from registry.agent.telemetry.metrics import Metrics
+from registry.config.tls import authority_files, issued_file
+from registry.config.values import AgentConfig
+from registry.values.certificate_expiry import DAY_S, EXPIRY_TAGS, Expiry
+
+logger = logging.getLogger("registry.agent")
+
+WARNING_S = 30 * DAY_S
+
+#: `auto_encrypt` renews with a third of the lifetime left, so less than this part means trouble.
+ISSUED_WARNING_PART = 1 / 4
+
+#: A warning is repeated after half of the remaining time, within these limits. The upper one also
+#: bounds the delay after the wall clock was set.
+REPEAT_S_MIN, REPEAT_S_MAX = 10, DAY_S
+EXPIRED_REPEAT_S = 600
+
+_REPLACE = "replace the file and run `registry reload`"
+_NOT_RENEWED = "auto_encrypt has not renewed it: check the servers and the agent token"
+
+
+class WatchedCertificate(NamedTuple):
+    expiry: Expiry
+    file: Path
+    warning_s: float = WARNING_S
+    remedy: str = _REPLACE
+
+
+def read_certificates(config: AgentConfig) -> list[WatchedCertificate]:
+    """Return the agent's certificate and the authority that ends first, if it has them. Blocks.
+
+    Only authorities that the agent depends on count, not others in the same files.
+    """
+    from registry.certificates import chain_of, lifetime_of, read_certificate_files
+
+    is_issued = config.auto_encrypt.tls and not config.cert_file
+    own_file = issued_file(config) if is_issued else Path(config.cert_file)
+    own = read_certificate_files([own_file])
+    trusted = {}
+    for place in (config.ca_file, config.ca_path):
+        with suppress(OSError):  # it was readable a moment ago; the next reload reports it
+            trusted |= read_certificate_files(authority_files(place))
+    found, authorities = [], []
+    if own:
+        leaf, *authorities = chain_of(next(iter(own)), [*own, *trusted])
+        from_s, until_s = lifetime_of(leaf)
+        watched = WatchedCertificate(Expiry(config.node_name, False, until_s), own_file)
+        if is_issued:
+            warning_s = (until_s - from_s) * ISSUED_WARNING_PART
+            watched = watched._replace(warning_s=warning_s, remedy=_NOT_RENEWED)
+        found.append(watched)
+    if trusted and trusted.keys().isdisjoint(authorities):
+        # It is unknown which one has signed the servers' certificates. The servers warn of that.
+        authorities.append(max(trusted, key=lambda each: lifetime_of(each)[1]))
+    if authorities:
+        first = min(authorities, key=lambda each: lifetime_of(each)[1])
+        expiry = Expiry(config.node_name, True, lifetime_of(first)[1])
+        found.append(WatchedCertificate(expiry, (own | trusted)[first]))
+    return found
+
+
+class ExpiryWarnings:
+    """Sleeps until the next warning is due. `announce` replaces the tags of `EXPIRY_TAGS`."""
+
+    def __init__(
+        self,
+        config: Callable[[], AgentConfig],
+        announce: Callable[[Mapping[str, str]], None],
+        metrics: Metrics,
+        clock: Clock,
+    ) -> None:
+        self._config, self._announce, self._clock = config, announce, clock
+        self._reloaded = Wakeup(clock)
+        self._watched: list[WatchedCertificate] = []
+        self._tags: dict[str, str] = {}
+        metrics.collectors.append(self._set_gauges)
+
+    def reloaded(self) -> None:
+        """The agent has read its certificate files again."""
+        self._reloaded.set()
+
+    async def run(self) -> None:
+        """Warn until cancelled."""
+        while True:
+            config = self._config()
+            if config.cert_file or config.ca_file or config.ca_path or config.auto_encrypt.tls:
+                self._watched = await asyncio.to_thread(read_certificates, config)
+            else:
+                self._watched = []
+            while not await self._reloaded.wait(self._warn()):
+                pass
+
+    def _warn(self) -> float | None:
+        """Returns the seconds until the next call, or None if there is no certificate."""
+        now_s, tags, pauses = self._clock.wall(), {}, []
+        for expiry, file, warning_s, remedy in self._watched:
+            left_s = expiry.at_s - now_s
+            if left_s > warning_s:
+                pauses.append(min(left_s - warning_s, REPEAT_S_MAX))
+                continue
+            tags[EXPIRY_TAGS[expiry.is_authority]] = str(max(0, expiry.at_s))
+            level = logging.WARNING if left_s > 0 else logging.ERROR
+            logger.log(level, "%s; %s: file=%s", expiry.describe(now_s), remedy, file)
+            repeat_s = min(max(left_s / 2, REPEAT_S_MIN), REPEAT_S_MAX, left_s)
+            pauses.append(repeat_s if left_s > 0 else EXPIRED_REPEAT_S)
+        if tags != self._tags:
+            if not tags:
+                logger.info("no certificate of this agent expires soon any more")
+            self._tags = tags
+            self._announce(tags)
+        return min(pauses, default=None)
+
+    def _set_gauges(self, metrics: Metrics) -> None:
+        for expiry, *_ in self._watched:
+            name = "agent.tls.ca.expiry" if expiry.is_authority else "agent.tls.cert.expiry"
+            metrics.gauge(name, expiry.at_s - self._clock.wall())

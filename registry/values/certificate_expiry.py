@@ -1,0 +1,52 @@
+"""The end of a certificate, and the gossip tags with which an agent announces that it is near.
+
+Gossip needs no certificate, so the warning also arrives after the servers have lost each other.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import UTC, datetime
+
+import msgspec
+
+from registry.values.members import Member, MemberStatus
+
+DAY_S = 24 * 3600
+
+_TIME = re.compile(r"[0-9]{1,11}")
+_UNITS = (("day", DAY_S), ("hour", 3600), ("minute", 60), ("second", 1))
+
+
+class Expiry(msgspec.Struct, frozen=True):
+    """When the certificate of a node, or that of its authority, expires: seconds since 1970."""
+
+    node: str
+    is_authority: bool
+    at_s: int
+
+    def describe(self, now_s: float) -> str:
+        subject = "CA certificate" if self.is_authority else "certificate"
+        date = datetime.fromtimestamp(self.at_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+        if self.at_s <= now_s:
+            return f"The {subject} of {self.node} has expired on {date}"
+        left_s = max(1, self.at_s - now_s)
+        count, unit = next((round(left_s / size), unit) for unit, size in _UNITS if left_s >= size)
+        left = f"{count} {unit}{'s' * (count != 1)}"
+        return f"The {subject} of {self.node} expires in {left}, on {date}"
+
+
+#: Whether it is the authority -> the tag. An agent has it only while it warns.
+EXPIRY_TAGS = {False: "cert_expires", True: "ca_expires"}
+
+
+def announced_expiries(members: Iterable[Member]) -> list[Expiry]:
+    """The warnings of the live members, the earliest first. Invalid tags are ignored."""
+    found = [
+        Expiry(member.name, is_authority, int(member.tags[tag]))
+        for member in members
+        for is_authority, tag in EXPIRY_TAGS.items()
+        if member.status is MemberStatus.ALIVE and _TIME.fullmatch(member.tags.get(tag, ""))
+    ]
+    return sorted(found, key=lambda each: (each.at_s, each.node))
