@@ -15,7 +15,7 @@ from registry.acl.filtering import Filtered
 from registry.acl.rights import Rights
 from registry.state.access import validate_declared
 from registry.state.overlay import Overlay
-from registry.state.tables import index_row
+from registry.state.tables import index_row, rows_under
 from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -80,10 +80,23 @@ class Transaction(Overlay):
     def touch(self, *topics: Topic) -> None:
         self.touched.extend(topics)
 
+    def command_topics(self) -> list[Topic]:
+        """The topics that the current command has touched."""
+        return self.touched[self._mark :]
+
     def mark_changed(self, name: str, *topics: Topic) -> None:
         """Raise the named index ("kvs", "service.web", …) to this command's, and touch topics."""
         self.put(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"), encode_u64(self.index))
         self.touched.extend(topics)
+
+    def raise_index(self, name: str, index: int) -> None:
+        """Raise the named index to `index`, if it is lower."""
+        if index > max_index(self, name):
+            self.put(_INDEX_PREFIX + name.encode(), encode_u64(index))
+
+    def has_indexes(self) -> bool:
+        """Whether any named index was ever raised."""
+        return any(rows_under(self, _INDEX_PREFIX, limit=1))
 
     def drop_index(self, name: str) -> None:
         self.delete(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"))

@@ -29,12 +29,15 @@ class _EntryIndex(msgspec.Struct, frozen=True, gc=False, array_like=True):
 _decode_entry_index = msgspec.msgpack.Decoder(_EntryIndex).decode
 
 
-def _shown_index(reader: Reader, prefix: bytes, highest: int, sees_any: bool) -> int:
-    """The index of a listing. A prefix with only hidden keys has that of an unused prefix.
+def _shown_index(
+    rights: Rights, reader: Reader, prefix: bytes, highest: int, sees_any: bool
+) -> int:
+    """The index of a listing. It is that of all keys if the prefix may have only hidden keys.
 
     Otherwise a client could find hidden keys letter by letter.
     """
-    return prefix_index(reader, prefix, highest) if sees_any else table_index(reader)
+    may_hide_all = not sees_any and rights.hides_some("key", prefix)
+    return table_index(reader) if may_hide_all else prefix_index(reader, prefix, highest)
 
 
 class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
@@ -62,7 +65,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
             if reads_all or rights.allows("key", pair[0], "read"):
                 sees_any = True
                 yield pair
-        return _shown_index(reader, self.prefix, highest, sees_any)
+        return _shown_index(rights, reader, self.prefix, highest, sees_any)
 
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
@@ -115,7 +118,7 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
             if (reads_all or rights.allows("key", key, "read")) and name != last:
                 yield name
                 last = name
-        return _shown_index(reader, self.prefix, highest, reads_all or last is not None)
+        return _shown_index(rights, reader, self.prefix, highest, reads_all or last is not None)
 
     def _cut(self, key: bytes) -> bytes:
         if not self.separator:

@@ -35,7 +35,7 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.level import has_level
+from registry.state.level import SUBJECTS_LEVEL, SUBJECTS_SINCE, has_level
 from registry.state.tables import any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
@@ -61,6 +61,8 @@ RELEASED_MAX: Final = 128
 _SKIP_AFTER: Final = 16
 
 _INDEX = "kvs"
+#: The highest index of a tombstone that was removed.
+_REAPED_INDEX = "kvs-reaped"
 
 ENTRIES = STATE + encode_parts("kv")
 _TOMBSTONES = STATE + encode_parts("kv-tombstones")
@@ -190,20 +192,39 @@ def table_index(reader: Reader) -> int:
 def prefix_index(reader: Reader, prefix: bytes, highest_entry: int) -> int:
     """The index of a listing of `prefix`.
 
-    `highest_entry` is the highest modify index of its entries. If there is neither an entry nor a
-    tombstone, it is the index of the whole table. So it is never too low for a client that saw
-    entries there before.
+    `highest_entry` is the highest modify index of its entries.
     """
     if not prefix:
         return table_index(reader)
     highest = highest_entry
     for _, raw in rows_under(reader, _TOMBSTONES, prefix):
         highest = max(highest, _decode_tombstone(raw).index)
-    if not highest:
+    return max(highest or _unknown_index(reader), _trees_index(reader, prefix))
+
+
+def _missing_index(reader: Reader, key: bytes) -> int:
+    """The index of a key that does not exist."""
+    if not has_level(reader, SUBJECTS_LEVEL):
         return table_index(reader)
-    for raw in prefixes_of(reader, _TREES, prefix):  # deleted trees that contain the prefix
-        highest = max(highest, _decode_tombstone(raw).index)
-    return highest
+    raw = reader.get(_TOMBSTONES + key)
+    deleted = _unknown_index(reader) if raw is None else _decode_tombstone(raw).index
+    return max(deleted, _trees_index(reader, key))
+
+
+def _unknown_index(reader: Reader) -> int:
+    """The index where there is neither an entry nor a tombstone.
+
+    It is never too low for a client that saw entries there before.
+    """
+    if not has_level(reader, SUBJECTS_LEVEL):
+        return table_index(reader)
+    return max_index(reader, _REAPED_INDEX, SUBJECTS_SINCE)
+
+
+def _trees_index(reader: Reader, key: bytes) -> int:
+    """The index of the last deletion of a tree that contains the key, or 0."""
+    trees = prefixes_of(reader, _TREES, key)
+    return max((_decode_tombstone(raw).index for raw in trees), default=0)
 
 
 # Writing: functions for the commands of this and other families. They raise the indexes and touch
@@ -581,8 +602,10 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
         return
     table = _TREES if kind == _TREE_DUE else _TOMBSTONES
     raw = tx.get(table + key)
-    if raw is not None and _decode_tombstone(raw).due_ms <= now_ms:
+    if raw is not None and (tombstone := _decode_tombstone(raw)).due_ms <= now_ms:
         tx.delete(table + key)
+        if has_level(tx, SUBJECTS_LEVEL):
+            tx.raise_index(_REAPED_INDEX, tombstone.index)
         tx.touch(REAPED_TOPIC)
 
 
@@ -597,7 +620,7 @@ def next_reap_ms(reader: Reader) -> int | None:
 
 
 class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
-    """One entry or None. The index is its modify index, or the table's for a missing key."""
+    """One entry or None. The index is its modify index, or that of its deletion."""
 
     key: bytes
     reveals: bool = False  # decrypt a secret if the token may read it
@@ -607,7 +630,7 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
 
     def run(self, reader: Reader) -> tuple[int, KvEntry | None]:
         entry = get_entry(reader, self.key)
-        return (entry.modify_index if entry is not None else table_index(reader)), entry
+        return (_missing_index(reader, self.key) if entry is None else entry.modify_index), entry
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_topic(self.key),)

@@ -8,7 +8,8 @@ the state with a command. The function checks the level.
     2   a session that ends with many locks releases them in pieces (`kv.release_keys`);
         the size of reads in transactions that write is limited (`txn`)
     3   the times of changes are recorded (`times`); agents receive orders (`orders`)
-    6   the cluster has an identity (`cluster`)
+    6   the cluster has an identity (`cluster`);
+        reads have the index of their subject (`subjects`); checks follow changes of their service
 """
 
 from __future__ import annotations
@@ -27,6 +28,10 @@ from registry.values.bounds import Unsigned
 
 _TABLE = STATE + encode_parts("level")
 LEVEL_KEY = _TABLE + b"state"
+
+SUBJECTS_LEVEL: Final = 6
+#: The named index that stands for all changes before the state had this level.
+SUBJECTS_SINCE: Final = "subjects-since"
 
 
 def _level_error(raw: bytes) -> str | None:
@@ -76,6 +81,8 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> bool:
+        if self.to >= SUBJECTS_LEVEL and not has_level(tx, SUBJECTS_LEVEL) and tx.has_indexes():
+            tx.mark_changed(SUBJECTS_SINCE)
         if not has_level(tx, self.to):
             tx.put(LEVEL_KEY, encode_u64(self.to))
         return True

@@ -58,6 +58,7 @@ from registry.state.catalog.flapping import StatusChanges
 from registry.state.changes import ChangeJournal
 from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
+from registry.state.subjects import note_subjects
 from registry.state.times import GAP_MS, note_time
 from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_u64
@@ -361,6 +362,7 @@ class StateMachine:
             self._noted_ms = None
         if self._noted_ms is None or abs(tx.now_ms - self._noted_ms) >= GAP_MS:
             self._noted_ms = note_time(tx)
+        note_subjects(tx)
         if tx.status_changes:
             self.status_changes.note(tx.status_changes, tx.now_ms)
         if self.journal is not None:

@@ -113,8 +113,8 @@ class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaul
 class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """One check of a node (`service_id` is "") or of a service instance on it.
 
-    `service_name` and `service_tags` are copied from the instance when the check is written, and
-    not updated later. The catalog accepts any text as status.
+    `service_name` and `service_tags` are copies from the instance. The catalog accepts any text as
+    status.
     """
 
     check_id: str = ""

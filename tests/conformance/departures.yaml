@@ -16,6 +16,13 @@
             - KV: {LockIndex: 0, Key: '${p}/none', Flags: 0, Value: null, CreateIndex: 0, ModifyIndex: 0}
             <more>: true
 
+- what: Checks in the catalog get the new name and tags of their service
+  why: Old tags mislead filters and readers
+  cases:
+    health-check-service-fields:
+      5:
+        expect: {status: 200, json: [{ServiceTags: [t3], <more>: true}]}
+
 - what: Thresholds of a check also apply to its first result
   why: Otherwise each restart skips them
   cases:

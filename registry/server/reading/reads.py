@@ -33,6 +33,7 @@ from registry.state.machine import StateMachine, encode_query
 from registry.state.pages import Pages
 from registry.state.recent import LEADERSHIP, ChangedAfter
 from registry.state.search import KvSearch
+from registry.state.subjects import subject_index
 from registry.state.topics import Waiter
 from registry.tasks import is_set_within
 
@@ -170,6 +171,7 @@ class Reads:
                         return self._result(mode, index, entry)
                 clearance = None if self._access is None else self._access.admit(query, token)
                 rights = None if clearance is None else FilteringRights(clearance.rights)
+                own_index = subject_index(self._machine.reader, query)  # of the same moment
                 found = await self._run(query, options, clearance, rights)
                 if self._access is not None and type(query) is ResolveToken:
                     found = found[0], self._access.for_agent(found[1])
@@ -179,10 +181,14 @@ class Reads:
                 self.on_failure(cause)
                 raise
             if self._machine.generation == generation:
-                if rights is None:
-                    return self._result(mode, *found)
-                hidden = filtered(query, rights, token, is_empty=not found[1])
-                return self._result(mode, *found, hidden)
+                index, value = found
+                hidden = Filtered.NO
+                if rights is not None:
+                    hidden = filtered(query, rights, token, is_empty=not value)
+                # The index of an empty answer must not tell whether a hidden subject exists.
+                if own_index is not None and (value or hidden is Filtered.NO):
+                    index = own_index
+                return self._result(mode, index, value, hidden)
             # The whole state was replaced meanwhile, so the indexes read before are meaningless.
 
     async def _run(

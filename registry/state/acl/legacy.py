@@ -11,6 +11,7 @@ from registry.acl.rules import rules_error
 from registry.state.acl.setup import MANAGEMENT_LINKS
 from registry.state.acl.tables import (
     TOKENS,
+    TOKENS_TOPIC,
     AclQuery,
     GlobalCommand,
     TokenMaker,
@@ -75,6 +76,7 @@ class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, 
     """All legacy tokens. They include their secrets, so the query needs acl write."""
 
     reads_tokens = True
+    waits_for = (TOKENS_TOPIC,)
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         rights.validate("acl", "", "write")

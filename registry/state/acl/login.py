@@ -42,7 +42,7 @@ from registry.state.acl.validation import (
 )
 from registry.state.base import Listing, Refused, Transaction, max_index
 from registry.state.tables import Table
-from registry.state.topics import table_topic
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import Token
 from registry.values.bounds import Unsigned
@@ -51,7 +51,6 @@ from registry.values.login import AclAuthMethod, BindingRule
 from registry.values.quote import quote
 
 _INDEX: Final = "acl-login"
-_TOPIC: Final = table_topic(_INDEX)
 
 #: The rules, and the tokens, that one command deletes. This takes a few milliseconds.
 GROUP_MAX: Final = 64
@@ -78,7 +77,18 @@ def _find_rule(reader: Reader, rule_id: str) -> BindingRule | None:
 def _remove_rule(tx: Transaction, rule: BindingRule) -> None:
     _RULES.delete(tx, rule.auth_method.lower(), rule.id)
     _RULE_IDS.delete(tx, rule.id)
-    tx.mark_changed(_INDEX, _TOPIC)
+    _mark_rule_changed(tx, rule)
+
+
+def _topic(kind: str, name: str = "") -> Topic:
+    """The topic of a method, a rule or the rules of a method. Without a name: of all of them."""
+    return (_INDEX, kind, name.lower())
+
+
+def _mark_rule_changed(tx: Transaction, rule: BindingRule) -> None:
+    tx.mark_changed(
+        _INDEX, _topic("rule", rule.id), _topic("rules", rule.auth_method), _topic("rules")
+    )
 
 
 class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True):
@@ -101,7 +111,7 @@ class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True)
         if isinstance(method, AclAuthMethod):
             method = tx.with_indexes(method, find_method(tx, method.name))
             _METHODS.put(tx, method, method.name.lower())
-            tx.mark_changed(_INDEX, _TOPIC)
+            tx.mark_changed(_INDEX, _topic("method", method.name), _topic("method"))
         return method
 
 
@@ -133,7 +143,7 @@ class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only
             pass
         if find_method(tx, self.name):
             _METHODS.delete(tx, self.name.lower())
-            tx.mark_changed(_INDEX, _TOPIC)
+            tx.mark_changed(_INDEX, _topic("method", self.name), _topic("method"))
 
 
 class ShrinkAuthMethod(AclDuty, tag="acl-method-shrink", frozen=True, kw_only=True):
@@ -192,7 +202,7 @@ class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=Tru
         rule = tx.with_indexes(rule, _find_rule(tx, rule.id))
         _RULES.put(tx, rule, method.name.lower(), rule.id)
         _RULE_IDS.put(tx, _Owner(method.name.lower()), rule.id)
-        tx.mark_changed(_INDEX, _TOPIC)
+        _mark_rule_changed(tx, rule)
         return rule
 
 
@@ -259,18 +269,19 @@ class Logout(AclCommand, tag="acl-logout", frozen=True, kw_only=True):
 class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
     """The auth method with a name, or None."""
 
-    waits_for = (_TOPIC,)
-
     name: str
 
     def run(self, reader: Reader) -> tuple[int, AclAuthMethod | None]:
         return max_index(reader, _INDEX), find_method(reader, self.name)
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (_topic("method", self.name),)
+
 
 class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only=True):
     """All auth methods."""
 
-    waits_for = (_TOPIC,)
+    waits_for = (_topic("method"),)
 
     def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
         yield from _METHODS.scan(reader)
@@ -280,22 +291,24 @@ class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only
 class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
     """The binding rule with an id, or None."""
 
-    waits_for = (_TOPIC,)
-
     id: str
 
     def run(self, reader: Reader) -> tuple[int, BindingRule | Refused | None]:
         error = lookup_error("binding rule", self.id)
         return max_index(reader, _INDEX), Refused(error) if error else _find_rule(reader, self.id)
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (_topic("rule", self.id),)
+
 
 class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_only=True):
     """The binding rules of one auth method, or with "" of all."""
-
-    waits_for = (_TOPIC,)
 
     auth_method: str = ""
 
     def rows(self, reader: Reader) -> Generator[BindingRule, None, int]:
         yield from _RULES.scan(reader, *filter(None, [self.auth_method.lower()]))
         return max_index(reader, _INDEX)
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (_topic("rules", self.auth_method),)

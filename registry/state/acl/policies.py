@@ -9,7 +9,14 @@ from typing import Self
 from msgspec.structs import replace
 
 from registry.acl.rules import rules_error
-from registry.state.acl.tables import POLICIES, ROLES, RULES_INDEX, AclQuery, GlobalCommand
+from registry.state.acl.tables import (
+    LINKS_TOPIC,
+    POLICIES,
+    ROLES,
+    RULES_INDEX,
+    AclQuery,
+    GlobalCommand,
+)
 from registry.state.acl.validation import (
     identities_error,
     links_error,
@@ -19,6 +26,7 @@ from registry.state.acl.validation import (
     with_merged_identities,
 )
 from registry.state.base import Listing, Refused, Transaction, max_index
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import MANAGEMENT_POLICY_ID, AclLink, AclRole, Policy
 
@@ -77,9 +85,14 @@ class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
         found = Refused(error) if error else POLICIES.find(reader, self.link)
         return max_index(reader, RULES_INDEX), found
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (POLICIES.topic_of(self.link),)
+
 
 class ListPolicies(AclQuery, Listing, tag="acl-policies", frozen=True, kw_only=True):
     """All policies."""
+
+    waits_for = (POLICIES.topic,)
 
     def rows(self, reader: Reader) -> Generator[Policy, None, int]:
         yield from POLICIES.scan(reader)
@@ -132,9 +145,15 @@ class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
         role = ROLES.find(reader, self.link)
         return index, role and _with_current_links(reader, role)
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        role = ROLES.find(reader, self.link)
+        return (ROLES.topic_of(self.link), *POLICIES.link_topics(role.policies if role else ()))
+
 
 class ListRoles(AclQuery, Listing, tag="acl-roles", frozen=True, kw_only=True):
     """All roles, or those that link the policy with an id."""
+
+    waits_for = (ROLES.topic, LINKS_TOPIC)
 
     policy: str = ""
 

@@ -24,12 +24,16 @@ from registry.acl.rights import Rights
 from registry.errors import PermissionDenied
 from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.tables import Table
-from registry.state.topics import table_topic
+from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.acl import AclLink, AclRole, Policy, Token
 
 #: Touched by each change of a token, policy or role.
 RIGHTS_TOPIC: Final = table_topic("acl")
+
+#: Touched when links to a policy or role may show another name, or none.
+LINKS_TOPIC: Final = table_topic("acl-links")
+TOKENS_TOPIC: Final = table_topic("acl-tokens")
 
 #: The named indexes of policies and roles, of global tokens, and of local tokens.
 RULES_INDEX: Final = "acl-rules"
@@ -86,7 +90,7 @@ class AclDuty(AclCommand, frozen=True, kw_only=True):
 class AclQuery(Query, frozen=True, kw_only=True):
     """A read of access control. It needs acl read."""
 
-    waits_for = (RIGHTS_TOPIC,)
+    waits_for: ClassVar[tuple[Topic, ...]] = (RIGHTS_TOPIC,)
     #: Whether a datacenter without token replication must ask the primary datacenter.
     reads_tokens: ClassVar[bool] = False
 
@@ -104,12 +108,28 @@ class _Pointer(msgspec.Struct, frozen=True, array_like=True):
 class NamedTable(Table[_Named], Generic[_Named]):
     """Policies or roles, by id and by name."""
 
-    __slots__ = ("names", "noun")
+    __slots__ = ("names", "noun", "topic")
 
     def __init__(self, name: str, record: type[_Named], noun: str) -> None:
         super().__init__(name, record)
         self.names = Table(f"{name}-names", _Pointer)
         self.noun = noun
+        self.topic = table_topic(name)
+
+    def topic_of(self, link: AclLink) -> Topic:
+        """Touched by each change of the record that `find` returns for the link."""
+        return (
+            (self.noun, "id", link.id.lower())
+            if link.id
+            else (self.noun, "name", link.name.lower())
+        )
+
+    def link_topics(self, links: tuple[AclLink, ...]) -> tuple[Topic, ...]:
+        """The topics of changes of what `current` returns for the links."""
+        return tuple(
+            (self.noun, "link", link.id.lower()) if link.id else self.topic_of(link)
+            for link in links
+        )
 
     def named(self, reader: Reader, name: str) -> _Named | None:
         pointer = self.names.get(reader, name.lower())
@@ -129,22 +149,34 @@ class NamedTable(Table[_Named], Generic[_Named]):
         return tuple(AclLink(each.id, each.name) for each in self.linked(reader, links))
 
     def save(self, tx: Transaction, record: _Named) -> _Named:
-        record = tx.with_indexes(record, self.remove(tx, record.id))
+        known = self._take(tx, record.id)
+        record = tx.with_indexes(record, known)
         self.put(tx, record, record.id)
         self.names.put(tx, _Pointer(record.id), record.name.lower())
-        tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC)
+        self._mark_changed(tx, record)
+        if known is None or known.name != record.name:
+            tx.touch(*self.link_topics((AclLink(record.id),)), LINKS_TOPIC)
         return record
 
     def remove(self, tx: Transaction, record_id: str) -> _Named | None:
         """Delete a record and return it. Links to it stay stored, but are never shown or used."""
+        if (known := self._take(tx, record_id)) is not None:
+            tx.touch(*self.link_topics((AclLink(known.id),)), LINKS_TOPIC)
+        return known
+
+    def _take(self, tx: Transaction, record_id: str) -> _Named | None:
         known = self.get(tx, record_id.lower())
         if known is not None:
             self.delete(tx, known.id)
             # Replication may already have given the name to another record.
             if self.names.get(tx, known.name.lower()) == _Pointer(known.id):
                 self.names.delete(tx, known.name.lower())
-            tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC)
+            self._mark_changed(tx, known)
         return known
+
+    def _mark_changed(self, tx: Transaction, record: _Named) -> None:
+        own = self.topic_of(AclLink(record.id)), self.topic_of(AclLink(name=record.name))
+        tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC, self.topic, *own)
 
 
 POLICIES: Final = NamedTable("acl-policies", Policy, "policy")
@@ -186,7 +218,7 @@ def save_token(tx: Transaction, token: Token) -> Token:
         _EXPIRY.put(tx, pointer, *_expiry_key(token))
     if token.auth_method:
         LOGINS.put(tx, pointer, *login_key(token.auth_method, local=token.local), pointer.id)
-    tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
+    _mark_token_changed(tx, token)
     return token
 
 
@@ -200,8 +232,30 @@ def remove_token(tx: Transaction, accessor: str) -> Token | None:
             _EXPIRY.delete(tx, *_expiry_key(token))
         if token.auth_method:
             LOGINS.delete(tx, *login_key(token.auth_method, local=token.local), accessor.lower())
-        tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
+        _mark_token_changed(tx, token)
     return token
+
+
+def _mark_token_changed(tx: Transaction, token: Token) -> None:
+    tx.mark_changed(_LOCAL_TOKENS_INDEX if token.local else TOKENS_INDEX, RIGHTS_TOPIC)
+    tx.touch(TOKENS_TOPIC, accessor_topic(token.accessor_id), secret_topic(token.secret_id))
+
+
+def accessor_topic(accessor: str) -> Topic:
+    return ("token", accessor.lower())
+
+
+def secret_topic(secret: str) -> Topic:
+    return ("token-secret", _secret_key(secret))
+
+
+def link_topics(token: Token | None) -> tuple[Topic, ...]:
+    """The topics of changes of the links that `with_current_links` shows."""
+    return (
+        ()
+        if token is None
+        else POLICIES.link_topics(token.policies) + ROLES.link_topics(token.roles)
+    )
 
 
 def with_current_links(reader: Reader, token: Token) -> Token:

@@ -14,18 +14,23 @@ from msgspec.structs import replace
 from registry.acl.rights import Rights
 from registry.errors import Rejected
 from registry.state.acl.tables import (
+    LINKS_TOPIC,
     POLICIES,
     ROLES,
     TOKENS,
+    TOKENS_TOPIC,
     AclCommand,
     AclDuty,
     AclQuery,
     TokenMaker,
+    accessor_topic,
     acl_index,
     find_token,
     first_to_expire,
+    link_topics,
     remove_token,
     save_token,
+    secret_topic,
     token_with_secret,
     with_current_links,
 )
@@ -37,6 +42,7 @@ from registry.state.acl.validation import (
     with_merged_identities,
 )
 from registry.state.base import Listing, Refused, Transaction
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, Token
 from registry.values.durations import HOUR, MILLISECOND, SECOND, format_duration
@@ -228,6 +234,9 @@ class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
         token = find_token(reader, self.accessor)
         return acl_index(reader), token and with_current_links(reader, token)
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (accessor_topic(self.accessor), *link_topics(find_token(reader, self.accessor)))
+
 
 class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
     """The token with a secret, or None."""
@@ -244,11 +253,15 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
         token = token_with_secret(reader, self.secret)
         return acl_index(reader), token and with_current_links(reader, token)
 
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (secret_topic(self.secret), *link_topics(token_with_secret(reader, self.secret)))
+
 
 class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
     """The tokens that are valid at a time and match each filter that is set, without secrets."""
 
     reads_tokens = True
+    waits_for = (TOKENS_TOPIC, LINKS_TOPIC)
 
     at_ms: int = 0
     policy: str = ""

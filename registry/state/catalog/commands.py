@@ -12,6 +12,8 @@ The indexes (sent as `X-Consul-Index`):
     service_last_extinction    a service lost its last instance. Reads of an unknown service return
                                it; if it was never raised, the highest index of the tables
 
+From level 6 on, most reads send the index of their subject instead (`registry.state.subjects`).
+
 Writing a record that is already there changes no index and touches no topic.
 """
 
@@ -61,6 +63,7 @@ from registry.state.catalog.records import (
     get_service,
     instances_topic,
     node_checks_topic,
+    node_ids_topic,
     node_level_checks,
     node_services_topic,
     node_topic,
@@ -70,7 +73,7 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
-from registry.state.level import has_level
+from registry.state.level import SUBJECTS_LEVEL, has_level
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
@@ -347,7 +350,10 @@ def _store_node(tx: Transaction, node: Node) -> None:
     previous = get_node(tx, node.node)
     if previous is not None and previous.id and fold(previous.id) != fold(node.id):
         NODE_IDS.delete(tx, fold(previous.id))
+        tx.touch(node_ids_topic(previous.id))
     if node.id:
+        if previous is None or previous.id != node.id:
+            tx.touch(node_ids_topic(node.id))
         NODE_IDS.put(tx, NodeName(node.node), fold(node.id))
     NODES.put(tx, node, fold(node.node))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(node.node))
@@ -371,6 +377,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
     orders.delete_sources(tx, name)
     if node.id:
         NODE_IDS.delete(tx, fold(node.id))
+        tx.touch(node_ids_topic(node.id))
     NODES.delete(tx, fold(name))
     tx.mark_changed("nodes", table_topic("nodes"), node_topic(name))
     sessions.invalidate_sessions_of_node(tx, name, spares_ttl=spares_ttl)
@@ -410,6 +417,10 @@ def _store_service(tx: Transaction, service: Service, existing: Service | None) 
         tx.touch(connect_topic(destination))
     tx.mark_changed("services", table_topic("services"), node_services_topic(service.node))
     _mark_instances_changed(tx, service.name)
+    is_relabelled = existing and (existing.name, existing.tags) != (service.name, service.tags)
+    if is_relabelled and has_level(tx, SUBJECTS_LEVEL):
+        for check in list(checks_of_instance(tx, service)):
+            set_check(tx, check, has_node=True)  # copies the name and tags
 
 
 def _rename_instance(tx: Transaction, service: Service, name: str) -> None:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -43,6 +44,7 @@ from registry.state.catalog.records import (
     fold,
     get_node,
     instances_topic,
+    node_ids_topic,
     node_services_topic,
     node_topic,
     services_of_node,
@@ -53,6 +55,9 @@ from registry.values.catalog import Node, Service
 
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"
+
+#: A text for which `find_node` may find an id. It ignores an odd last character.
+_ID_PREFIX = re.compile(r"(?:[0-9a-f-]{2})+.?", re.DOTALL)
 
 _TOPICS = (table_topic("services"), table_topic("nodes"))
 
@@ -142,8 +147,7 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     With `tags`, only instances that have all these tags; None does not filter. `connect` returns
     the mesh proxies for the service instead.
 
-    A changed check raises the index of the service. It does not wake readers of this query, because
-    the result does not show checks.
+    A changed check does not wake readers of this query, because the result does not show checks.
     """
 
     name: str
@@ -221,15 +225,12 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         node = find_node(reader, self.node)
-        if node is None and len(self.node) < 2:
-            return (node_topic(self.node),)
-        if node is None:
-            return (table_topic("nodes"),)
-        services = node_services_topic(node.node)
-        if fold(node.node) == fold(self.node):
-            return (node_topic(node.node), services)
+        found = () if node is None else (node_topic(node.node), node_services_topic(node.node))
+        if node is not None and fold(node.node) == fold(self.node):
+            return found
         # Another node may take this name, or register with an id that starts with the same digits.
-        return (table_topic("nodes"), services)
+        by_id = (node_ids_topic(self.node),) if _ID_PREFIX.fullmatch(fold(self.node)) else ()
+        return (node_topic(self.node), *by_id, *found)
 
 
 def find_node(reader: Reader, name_or_id: str) -> Node | None:

@@ -119,6 +119,11 @@ def node_topic(name: str) -> Topic:
     return ("node", fold(name))
 
 
+def node_ids_topic(node_id: str) -> Topic:
+    """Touched when a node gets or loses an id that starts with the same two digits."""
+    return ("node-ids", fold(node_id)[:2])
+
+
 def node_services_topic(name: str) -> Topic:
     return ("node-services", fold(name))
 

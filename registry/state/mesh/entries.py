@@ -37,7 +37,7 @@ from registry.state.mesh.discovery_chain import (
 from registry.state.mesh.entry_rules import config_entry_error
 from registry.state.mesh.settings import SETTINGS, EntryFields, folded
 from registry.state.tables import Table
-from registry.state.topics import Topic, table_topic
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
@@ -92,6 +92,14 @@ class ConfigEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 ENTRIES: Table[ConfigEntry] = Table("config-entries", ConfigEntry)
+
+
+def _kind_topic(kind: str) -> Topic:
+    return ("config-kind", kind)
+
+
+def _gateway_topics(gateway: str) -> tuple[Topic, ...]:
+    return tuple(entry_topic(kind, gateway) for kind in _OTHER_GATEWAY)
 
 
 def entry_topic(kind: str, name: str) -> Topic:
@@ -287,7 +295,7 @@ def _affected_services(reader: Reader, kind: str, name: str) -> list[str]:
 
 
 def _mark_changed(tx: Transaction, kind: str, name: str) -> None:
-    tx.mark_changed(_INDEX, entry_topic(kind, name), table_topic("config-entries"))
+    tx.mark_changed(_INDEX, entry_topic(kind, name), _kind_topic(kind))
 
 
 class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
@@ -312,8 +320,6 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
 class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
     """All entries of a kind: `list[ConfigEntry]`, by name."""
 
-    waits_for = (table_topic("config-entries"),)
-
     kind: str
 
     authorize = any_token
@@ -325,6 +331,9 @@ class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
 
     def run(self, reader: Reader) -> tuple[int, list[ConfigEntry]]:
         return max_index(reader, _INDEX), list(ENTRIES.scan(reader, self.kind))
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (_kind_topic(self.kind),)
 
 
 class GatewayService(msgspec.Struct, frozen=True, kw_only=True):
@@ -345,8 +354,6 @@ class GatewayService(msgspec.Struct, frozen=True, kw_only=True):
 class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only=True):
     """The services behind a gateway: `list[GatewayService]`, in the order of its entry."""
 
-    waits_for = (table_topic("config-entries"),)
-
     gateway: str
 
     authorize = needs("service", "read", "gateway")
@@ -358,6 +365,9 @@ class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only
 
     def run(self, reader: Reader) -> tuple[int, list[GatewayService]]:
         return max_index(reader, _INDEX), list(services_of_gateway(reader, self.gateway))
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return _gateway_topics(self.gateway)
 
 
 def ingress_gateways_of(reader: Reader, service: str) -> list[str]:
@@ -422,7 +432,7 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         gateways = (service_topic(each.name) for each in self._gateways(reader))
-        return (table_topic("config-entries"), *gateways)
+        return (_kind_topic("ingress-gateway"), *gateways)
 
 
 class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
@@ -442,7 +452,7 @@ class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         services = (service_topic(each.name) for each in self._services(reader))
-        return (table_topic("config-entries"), *services)
+        return (*_gateway_topics(self.gateway), *services)
 
 
 def _health_by_entries(

@@ -161,7 +161,7 @@ SHOWN_BY = {
     "unit/config/test_encryption.py::test_the_banner_follows_the_keyring_file": (
         "disable_keyring_file"
     ),
-    "unit/agent/local/test_anti_entropy.py::test_only_an_output_that_keeps_changing_is_written_later": (
+    "unit/agent/local/test_anti_entropy.py::test_a_restless_output_is_written_later": (
         "check_update_interval"
     ),
     "unit/agent/local/test_check_states.py::test_output_can_be_discarded": "discard_check_output",

@@ -48,6 +48,7 @@ from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.key_listings import KvCount, KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
+from registry.state.level import SUBJECTS_LEVEL, RaiseLevel
 from registry.state.locks import HeldLocks, LockWaits
 from registry.state.machine import COMMANDS, QUERIES, StateMachine, encode_command
 from registry.state.mesh.entries import (
@@ -63,6 +64,7 @@ from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQu
 from registry.state.recent import ChangedAfter, LastChanges
 from registry.state.search import KvSearch
 from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, SessionsWithTtl
+from registry.state.subjects import subject_index
 from registry.state.times import ChangeTimes
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
@@ -205,6 +207,8 @@ class Watched:
 
     def _read(self, machine: StateMachine) -> None:
         self.index, self.answer = self.query.run(machine.reader)
+        if (own_index := subject_index(machine.reader, self.query)) is not None:
+            self.index = own_index
         if getattr(self.query, "near", ""):
             # The order depends on the current coordinates, which change often and wake no readers.
             self.answer = sorted(map(repr, self.answer))
@@ -270,6 +274,8 @@ def test_readers_are_woken_when_their_answer_changes(
     monkeypatch.setattr(kv, "RELEASED_MAX", 1)
     for number in range(HISTORIES):
         commands = history(number)
+        if number % 2:
+            commands[0] = RaiseLevel(to=SUBJECTS_LEVEL)
         if not any(errors_after(commands)):
             continue
         commands = shortest(commands)
@@ -282,7 +288,8 @@ def test_readers_are_woken_when_their_answer_changes(
 
 
 def test_readers_of_access_control_are_woken() -> None:
-    assert not list(errors_after(ACL_HISTORY, ACL_QUERIES)), f"REGISTRY_WATCHERS_SEED={SEED}"
+    commands = [*ACL_HISTORY[:50], RaiseLevel(to=SUBJECTS_LEVEL), *ACL_HISTORY[50:]]
+    assert not list(errors_after(commands, ACL_QUERIES)), f"REGISTRY_WATCHERS_SEED={SEED}"
 
 
 def test_every_query_is_tested() -> None:

@@ -182,9 +182,7 @@ async def test_a_service_registered_again_before_its_removal_was_synced(
     assert list(await catalog.checks()) == ["b"]
 
 
-async def test_only_an_output_that_keeps_changing_is_written_later(
-    clock: ManualClock, catalog: Catalog
-) -> None:
+async def test_a_restless_output_is_written_later(clock: ManualClock, catalog: Catalog) -> None:
     local = make_local(clock, check_update_interval_ns=60 * SECOND)
     sync = make_sync(local, catalog)
     await local.add_check(ttl("c", 10_000))

@@ -1,0 +1,65 @@
+"""The index of a read's subject: the last command that touched one of its topics.
+
+The index of a table rises with every write to it. A client that blocks on one node, session or
+absent service would then return for changes of all others. So from level 6 on, each command stores
+its index for the topics that it touches, and the reads in `_READS` answer with that of theirs.
+
+Topics are hashed to a fixed number of rows, so rows of deleted things need no removal, and no index
+ever falls. If two topics share a row, a read may return early, but it never misses a change. These
+rows are replicated: a command must go on touching the same topics, or depend on a new level.
+
+Keys need no rows, because entries and tombstones have indexes (`kv`).
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+from registry.state.acl import legacy, login, policies, tokens
+from registry.state.base import Query, Transaction, max_index
+from registry.state.catalog import coordinates, health, queries
+from registry.state.level import SUBJECTS_LEVEL, SUBJECTS_SINCE, has_level
+from registry.state.mesh import entries
+from registry.state.prepared import GetQuery
+from registry.state.sessions import SessionInfo, SessionsOfNode
+from registry.state.topics import ALL, Topic
+from registry.storage.store import Reader
+
+#: All of them together take about 7 MB.
+ROWS_MAX: Final = 1 << 18
+
+_READS: Final = frozenset(
+    {
+        *(queries.ListServices, queries.ServiceNodes, queries.NodeServices),
+        *(health.NodeChecks, health.ServiceChecks, health.ChecksInState),
+        *(health.ServiceHealth, health.NodeHealth),
+        *(coordinates.GetCoordinates, coordinates.ListCoordinates),
+        *(SessionInfo, SessionsOfNode, GetQuery),
+        *(entries.GetConfigEntry, entries.ListConfigEntries, entries.GatewayServices),
+        *(entries.GatewayHealth, entries.IngressHealth),
+        *(tokens.GetToken, tokens.GetOwnToken, tokens.ListTokens, legacy.ListLegacyTokens),
+        *(policies.GetPolicy, policies.ListPolicies, policies.GetRole, policies.ListRoles),
+        *(login.GetAuthMethod, login.ListAuthMethods, login.GetBindingRule, login.ListBindingRules),
+    }
+)
+
+
+def _row(topic: Topic) -> str:
+    text = "\0".join(map(str, topic)).encode("utf-8", "surrogatepass")
+    return f"#{zlib.crc32(text) % ROWS_MAX:x}"
+
+
+def note_subjects(tx: Transaction) -> None:
+    """Store the index of the command that `tx` has just run for its topics."""
+    topics = [each for each in tx.command_topics() if each[0] not in ("kv", "kv-tree", ALL[0])]
+    if topics and has_level(tx, SUBJECTS_LEVEL):
+        for topic in dict.fromkeys(topics):
+            tx.mark_changed(_row(topic))
+
+
+def subject_index(reader: Reader, query: Query) -> int | None:
+    """Return the index for the answer of `query`, or None if the one from its `run` applies."""
+    if type(query) not in _READS or not has_level(reader, SUBJECTS_LEVEL):
+        return None
+    return max_index(reader, SUBJECTS_SINCE, *map(_row, query.topics(reader)))
