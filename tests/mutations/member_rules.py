@@ -68,7 +68,7 @@ MEMBER_RULES = {
     "min-quorum": Rule(
         "autopilot removes dead voters below min_quorum",
         [(next_removal, "outlook.settings.min_quorum", "-1")],
-        Seed(0, "--seconds 15 --servers 3 --faults slow_restart"),
+        Seed(2, "--seconds 15 --servers 3 --faults slow_restart"),
     ),
     "default-min-quorum": Rule(
         "min_quorum is 0 unless an operator sets it",
@@ -78,7 +78,7 @@ MEMBER_RULES = {
     "ok-to-stop": Rule(
         "ok-to-stop counts servers that are not ready",
         [(judge, "if not _problem(report, each)", "")],
-        Seed(0, "--seconds 1 --servers 3 --engine raft --faults transfer slow_upgrade"),
+        Seed(1, "--seconds 1 --servers 3 --engine raft --faults transfer slow_upgrade"),
     ),
     "feature-level": Rule(
         "the leader proposes commands that an older server does not know",

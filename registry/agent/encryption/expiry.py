@@ -11,13 +11,16 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from registry.agent.clock import Clock, Wakeup
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.tls import authority_files, issued_file
 from registry.config.values import AgentConfig
 from registry.values.certificate_expiry import DAY_S, EXPIRY_TAGS, Expiry
+
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
 
 logger = logging.getLogger("registry.agent")
 
@@ -52,7 +55,7 @@ def read_certificates(config: AgentConfig) -> list[WatchedCertificate]:
     is_issued = config.auto_encrypt.tls and not config.cert_file
     own_file = issued_file(config) if is_issued else Path(config.cert_file)
     own = read_certificate_files([own_file])
-    trusted = {}
+    trusted: dict[Certificate, Path] = {}
     for place in (config.ca_file, config.ca_path):
         with suppress(OSError):  # it was readable a moment ago; the next reload reports it
             trusted |= read_certificate_files(authority_files(place))
