@@ -367,7 +367,7 @@ async def test_grpc_without_a_server() -> None:
 
 async def test_grpc_with_tls(tmp_path: Path) -> None:
     files = FileAuthority(tmp_path).issue("localhost")
-    certificate, key = Path(files["cert_file"]), Path(files["key_file"])
+    certificate, key = (Path(files[name]) for name in ("cert_file", "key_file"))
     server = health_server({"": 1})
     credentials = grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())])
     port = server.add_secure_port("127.0.0.1:0", credentials)
