@@ -1,7 +1,8 @@
 """Imports a part of a library without the rest of it.
 
-`import watchfiles` also loads its runner of programs. An agent does not use it, but it takes memory
-and time.
+`import uvicorn` also loads uvicorn's command line and its supervisor of processes, and
+`import watchfiles` loads its runner of programs. An agent uses none of them, but they take 2 MiB
+and 20 ms.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ protocol has heard a complete greeting or request, and *established* after that.
 many, a new connection displaces another: an opening one if there are many of those, otherwise an
 established one. It is taken from the port, network and address that has the most (`Budget`).
 
-The servers of asyncio cannot do this: they report a TLS connection only after its handshake.
+A `Listener` accepts connections itself, because the servers of asyncio report a TLS connection only
+after its handshake. A server without TLS can report each connection to a `Port` instead.
 """
 
 from __future__ import annotations
@@ -55,22 +56,21 @@ _connections: WeakValueDictionary[int, _Connections] = WeakValueDictionary()
 class Accepted:
     """One connection. Its protocol must call `release` when the connection is lost."""
 
-    def __init__(self, listener: Listener, sock: socket.socket, peer: tuple[str, int]) -> None:
-        self._listener, self._socket = listener, sock
+    def __init__(self, port: Port, peer: object, close: Callable[[], None]) -> None:
+        self._port, self._close = port, close
         #: The client's address and port; ("", 0) on a unix socket.
-        self.peer = peer
-        self.caller = caller_at(peer[0])
-        self._transport: asyncio.Transport | None = None
+        self.peer: tuple[str, int] = peer[:2] if isinstance(peer, tuple) else ("", 0)
+        self.caller = caller_at(self.peer[0])
         self._is_over = False
-        self._of_port = Claim(listener.budget, self.caller, self.abort)
-        self._of_agent = Claim(listener.shared.opening, (listener.name, *self.caller), self.abort)
+        self._of_port = Claim(port.budget, self.caller, self.abort)
+        self._of_agent = Claim(port.shared.opening, (port.name, *self.caller), self.abort)
 
     def establish(self, group: str = "") -> None:
         """Count the connection as established. A `group` gets a share like a port of its own."""
         self._of_agent.release()
         if not self._is_over:
-            caller = (group or self._listener.name, *self.caller)
-            self._of_agent = Claim(self._listener.shared.established, caller, self.abort)
+            caller = (group or self._port.name, *self.caller)
+            self._of_agent = Claim(self._port.shared.established, caller, self.abort)
             self._of_agent.resize(1)
 
     def exempt(self) -> None:
@@ -84,33 +84,28 @@ class Accepted:
             return
         self._is_over = True
         self.exempt()
-        self._listener.closing.add(self)
-        if self._transport is not None:
-            self._transport.abort()
-        else:
-            with suppress(OSError):  # the event loop owns the socket, and closes it after this
-                self._socket.shutdown(socket.SHUT_RDWR)
+        self._port.closing.add(self)
+        self._close()
 
     def release(self) -> None:
         self._is_over = True
         self.exempt()
-        self._listener.closing.discard(self)
+        self._port.closing.discard(self)
         # Reference cycles would keep the connection's memory until the next collection.
-        self._transport = None
-        self._of_agent.on_displaced = self._of_port.on_displaced = _nothing
+        self._close = self._of_agent.on_displaced = self._of_port.on_displaced = _nothing
 
     def count(self) -> None:
         self._of_agent.resize(1)
-        if self._listener.budget.total < sys.maxsize:
+        if self._port.budget.total < sys.maxsize:
             self._of_port.resize(1)
 
-    async def attach(self, make: Callable[[Accepted], asyncio.BaseProtocol], **tls: Any) -> None:
+    async def attach(
+        self, sock: socket.socket, make: Callable[[Accepted], asyncio.BaseProtocol], **tls: Any
+    ) -> None:
         """Give the socket to a new protocol, after the handshake if `tls` asks for one."""
-        loop = self._listener.shared.loop
+        loop = self._port.shared.loop
         try:
-            transport, _ = await loop.connect_accepted_socket(
-                partial(make, self), self._socket, **tls
-            )
+            transport, _ = await loop.connect_accepted_socket(partial(make, self), sock, **tls)
         except BaseException as error:
             self.release()
             if not isinstance(error, OSError):  # the client has left, or the handshake has failed
@@ -119,14 +114,51 @@ class Accepted:
             if self._is_over:
                 transport.abort()
             else:
-                self._transport = transport
+                self._close = transport.abort
 
 
 def _nothing() -> None:
     pass
 
 
-class Listener:
+def _shut_down(sock: socket.socket) -> None:
+    with suppress(OSError):  # the event loop owns the socket, and closes it after this
+        sock.shutdown(socket.SHUT_RDWR)
+
+
+class Port:
+    """Counts the connections of one bound socket. Those with the same `name` count as one port.
+
+    `opening_per_address_max` returns the present limit, or 0 for none. Unix sockets have none.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connections_max: int = sys.maxsize,
+        opening_per_address_max: Callable[[], int] = lambda: 0,
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        self.name = name
+        self.shared = _connections.setdefault(id(loop), _Connections(loop))
+        self.budget = Budget(connections_max, f"connections to the {name} port")
+        self._opening_per_address_max = opening_per_address_max
+        #: Displaced connections. They keep their files for a few iterations of the event loop.
+        self.closing: set[Accepted] = set()
+
+    def admit(self, peer: object, close: Callable[[], None]) -> Accepted:
+        """Count a new connection from the socket address `peer`; it may displace another one."""
+        accepted = Accepted(self, peer, close)
+        opening, address = self.shared.opening, (self.name, *accepted.caller)
+        if accepted.peer[0] and 0 < self._opening_per_address_max() <= opening.held_by(address):
+            opening.displace(address)
+        self.shared.make_room()
+        accepted.count()
+        return accepted
+
+
+class Listener(Port):
     """Accepts connections on a bound socket, from its creation until `close`."""
 
     def __init__(
@@ -140,18 +172,12 @@ class Listener:
         tls: ssl.SSLContext | None = None,
         handshake_s: float | None = None,
     ) -> None:
-        """Listeners with the same `name` count as one port. `make` returns a protocol.
-
-        `opening_per_address_max` returns the present limit, or 0 for none. Unix sockets have none.
-        """
-        loop = asyncio.get_running_loop()
-        self.name, self._socket, self._make = name, sock, make
-        self.shared = _connections.setdefault(id(loop), _Connections(loop))
-        self.budget = Budget(connections_max, f"connections to the {name} port")
-        self._opening_per_address_max = opening_per_address_max
+        """`make` returns the protocol of a connection."""
+        super().__init__(
+            name, connections_max=connections_max, opening_per_address_max=opening_per_address_max
+        )
+        self._socket, self._make = sock, make
         self._tls = {"ssl": tls, "ssl_handshake_timeout": handshake_s} if tls else {}
-        #: Displaced connections. They keep their files for a few iterations of the event loop.
-        self.closing: set[Accepted] = set()
         self._closing_max = min(max(2, self.shared.total // 32), ACCEPTED_AT_ONCE)
         self._attaching: dict[asyncio.Task[None], Accepted] = {}
         self._retry: asyncio.TimerHandle | None = None
@@ -190,17 +216,10 @@ class Listener:
                 self._retry = self.shared.loop.call_later(RETRY_S, self._resume)
                 return
             sock.setblocking(False)
-            self._admit(Accepted(self, sock, peer[:2] if isinstance(peer, tuple) else ("", 0)))
-
-    def _admit(self, accepted: Accepted) -> None:
-        opening, address = self.shared.opening, (self.name, *accepted.caller)
-        if accepted.peer[0] and 0 < self._opening_per_address_max() <= opening.held_by(address):
-            opening.displace(address)
-        self.shared.make_room()
-        accepted.count()
-        task = self.shared.loop.create_task(accepted.attach(self._make, **self._tls))
-        self._attaching[task] = accepted
-        task.add_done_callback(self._attaching.pop)
+            accepted = self.admit(peer, partial(_shut_down, sock))
+            task = self.shared.loop.create_task(accepted.attach(sock, self._make, **self._tls))
+            self._attaching[task] = accepted
+            task.add_done_callback(self._attaching.pop)
 
 
 class StreamProtocol(asyncio.StreamReaderProtocol):

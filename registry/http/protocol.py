@@ -6,8 +6,8 @@ httptools parses requests as they arrive, and each one joins the queue with its 
 the queue runs the pipeline in a task. The others wait, so responses leave in the order of their
 requests. A packet with a kept answer skips all that (`registry.http.kept`).
 
-An ASGI server such as uvicorn does not fit this API. It writes header names in lower case, drops
-the body of a request that offers an upgrade, and lets a blocking query outlive its client.
+uvicorn's own protocol class does not fit this API. It writes header names in lower case, drops the
+body of a request that offers an upgrade, and lets a blocking query outlive its client.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import Any, cast
 
 import httptools
 import msgspec
+import uvicorn
 from starlette.types import Message
 
 from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
@@ -109,15 +110,6 @@ class ConnectionLimit:
         return self.maximum + REFUSED_AT_ONCE_MAX if self.maximum > 0 else 0
 
 
-@dataclass(slots=True)
-class ServerState:
-    """The open connections of a server, the tasks of their requests, and the memory they hold."""
-
-    connections: set[ApiProtocol] = field(default_factory=set)
-    tasks: set[asyncio.Task[None]] = field(default_factory=set)
-    memory: ClientMemory = field(default_factory=ClientMemory)
-
-
 class TurnQueue:
     """Spreads a burst over turns of the event loop, such as 10,000 watchers that come or go."""
 
@@ -178,25 +170,29 @@ class _Exchange(msgspec.Struct):
 
 
 class ApiProtocol(asyncio.Protocol):
-    """One client connection."""
+    """One client connection. uvicorn passes `config` and `server_state`.
+
+    `admit` gets the transport, and returns the connection as its port has counted it.
+    """
 
     transport: asyncio.Transport
 
     def __init__(
         self,
-        pipeline: RequestPipeline,
-        server: ServerState,
         limit: ConnectionLimit,
         deadlines: Deadlines,
         turns: TurnQueue,
-        accepted: Accepted,
+        memory: ClientMemory,
+        admit: Callable[[asyncio.Transport], Accepted],
+        config: uvicorn.Config,
+        server_state: Any,
+        **_: Any,
     ) -> None:
         self._limit, self._deadlines, self._turns = limit, deadlines, turns
-        self._pipeline, self._server, self._accepted = pipeline, server, accepted
-        self._client = accepted.peer
+        self._pipeline: RequestPipeline = config.loaded_app
+        self._server, self._shared_memory, self._admit = server_state, memory, admit
         self._is_counted = False  # by `_limit`
         self._over_limit = 0
-        self._memory = ConnectionMemory(server.memory, accepted.caller)
         self._queued_bytes = 0  # of the requests in `_queue`
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpRequestParser(self)
@@ -230,6 +226,9 @@ class ApiProtocol(asyncio.Protocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport, self.is_open = transport, True
+        self._accepted = self._admit(transport)
+        self._client = self._accepted.peer
+        self._memory = ConnectionMemory(self._shared_memory, self._accepted.caller)
         self._server.connections.add(self)
         self.deadline_s = self._loop.time() + self._deadlines.head_s
         self._is_tls = not transport.can_write_eof()

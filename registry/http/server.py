@@ -1,6 +1,9 @@
 """The HTTP server: listens on every configured address and closes connections that time out.
 
-A `Listener` accepts the connections of each address, and gives each to an `ApiProtocol`.
+uvicorn accepts connections and gives each to an `ApiProtocol`. This module starts and stops it step
+by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten times a second
+and delay every restart. HTTPS has a `Listener` instead: uvicorn neither counts a connection during
+its handshake, nor limits the time of that.
 """
 
 from __future__ import annotations
@@ -12,6 +15,9 @@ import os
 import socket
 import ssl
 from functools import partial
+from typing import Any
+
+import uvicorn
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process import listening
@@ -20,10 +26,12 @@ from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import build_routes
 from registry.http.deadlines import Deadlines
+from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
-from registry.http.protocol import ApiProtocol, ConnectionLimit, ServerState, TurnQueue
-from registry.listener import Listener
+from registry.http.protocol import ApiProtocol, ConnectionLimit, TurnQueue
+from registry.listener import Accepted, Listener, Port
 from registry.membership.addresses import format_address
+from registry.open_files import BACKLOG
 
 logger = logging.getLogger("registry.http")
 
@@ -64,9 +72,14 @@ class HttpServer:
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
         self._turns = TurnQueue()
-        self.state = ServerState()
+        self.memory = ClientMemory()
+        self._protocol = partial(ApiProtocol, self.limit, self.deadlines, self._turns, self.memory)
+        self._port = Port("HTTP", opening_per_address_max=self.limit.opening_max)
+        self._uvicorn = _create_uvicorn(self.request_pipeline, partial(self._protocol, self._admit))
+        #: The open connections, and the tasks of the requests in progress.
+        self.state = self._uvicorn.server_state
         self.drain_s = DRAIN_S
-        self._servers: list[Listener] = []
+        self._servers: list[asyncio.Server | Listener] = []
         self._sweeper: asyncio.TimerHandle | None = None
         self._late: set[asyncio.Task[None]] = set()
         #: TLS settings of new connections, or None if no listener uses TLS.
@@ -133,19 +146,14 @@ class HttpServer:
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            shared = self.request_pipeline, self.state, self.limit, self.deadlines, self._turns
-            server = Listener(
-                "HTTP",
-                sock,
-                partial(ApiProtocol, *shared),
-                opening_per_address_max=self.limit.opening_max,
-                tls=context,
-                handshake_s=config.limits.https_handshake_timeout_ns / 1e9,
-            )
+            if context is None:
+                await self._uvicorn.startup([sock])
+                self._servers.append(self._uvicorn.servers[-1])
+            else:
+                self._servers.append(self._listen_with_tls(sock, context))
         except BaseException:
             sock.close()
             raise
-        self._servers.append(server)
         name = sock.getsockname()
         if sock.family == socket.AF_UNIX:
             self.addresses.append(name)
@@ -153,6 +161,23 @@ class HttpServer:
             self.addresses.append((name[0], name[1]))
             name = format_address(name[:2])
         logger.info("Started HTTP server: address=%s tls=%s", name, str(listener.tls).lower())
+
+    def _admit(self, transport: asyncio.Transport) -> Accepted:
+        """Count a connection that uvicorn has just accepted."""
+        return self._port.admit(transport.get_extra_info("peername"), transport.abort)
+
+    def _listen_with_tls(self, sock: socket.socket, context: ssl.SSLContext) -> Listener:
+        def make(accepted: Accepted) -> ApiProtocol:
+            return self._protocol(lambda _: accepted, self._uvicorn.config, self.state)
+
+        return Listener(
+            "HTTP",
+            sock,
+            make,
+            opening_per_address_max=self.limit.opening_max,
+            tls=context,
+            handshake_s=self.agent.config.limits.https_handshake_timeout_ns / 1e9,
+        )
 
     async def run(self) -> None:
         """Wait until cancelled. Connections run by themselves."""
@@ -204,7 +229,7 @@ class HttpServer:
         self._sweeper = loop.call_later(self.deadlines.sweep_s, self._sweep)
 
 
-def _close_expired(connections: list[ApiProtocol]) -> None:
+def _close_expired(connections: list[Any]) -> None:
     loop = asyncio.get_running_loop()
     now_s = loop.time()
     for connection in connections[-_SWEPT_PER_TURN:]:
@@ -221,3 +246,21 @@ def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
     from registry.http.audit.pipeline import AuditedPipeline  # not needed for most starts
 
     return AuditedPipeline(agent, *build_routes(agent))
+
+
+def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
+    config = uvicorn.Config(
+        lambda: pipeline,  # only `protocol` calls it
+        factory=True,
+        interface="asgi3",
+        http=protocol,
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
+        backlog=BACKLOG,
+    )
+    config.load()
+    server = uvicorn.Server(config)
+    server.lifespan = config.lifespan_class(config)
+    return server

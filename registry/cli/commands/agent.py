@@ -66,6 +66,7 @@ def _start(call: Invocation, signals: EarlySignals) -> int:
 
 def _run(startup: AgentStartup, sockets: OpenSockets, signals: EarlySignals) -> int:
     """Import the rest of the program while clients already connect, and run the agent."""
+    defer_package("uvicorn", Config="config", Server="server")
     defer_package("watchfiles", watch="main")
     if startup.loaded.paths:
         # This import needs much memory for a moment. Coming first, the other modules reuse it.

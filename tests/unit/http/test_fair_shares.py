@@ -142,7 +142,7 @@ async def test_unfinished_requests_share_a_memory_limit(
         assert (await wire.request(PUT.replace(b"400000", b"9000") + bytes(9000))).body == b"true"
     for wire in slow:
         wire.writer.close()
-    await until(lambda: server.state.memory.requests.held == 0)
+    await until(lambda: server.memory.requests.held == 0)
 
 
 @pytest.mark.parametrize("tls", [False, True], ids=["http", "https"])
@@ -161,7 +161,9 @@ async def test_slow_readers_share_a_memory_limit(
         return ApiResponse(200, body if is_shared else bytes(400_000))
 
     server.request_pipeline.install(Router([routes]))
-    server._servers[0]._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    (server._servers[0]._socket if tls else server._servers[0].sockets[0]).setsockopt(
+        socket.SOL_SOCKET, socket.SO_SNDBUF, 4096
+    )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     fast = await clients.open(server.port, ssl=context if tls else None)
@@ -176,7 +178,7 @@ async def test_slow_readers_share_a_memory_limit(
 
     for _ in range(8):
         clients.enter_context(closing(await asyncio.to_thread(ask_without_reading)))
-    held = server.state.memory
+    held = server.memory
     if is_shared:
         await until(lambda: held.readers.total() == 8 and held.answers.held == 400_000)
     else:
