@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from registry.errors import HclError, InvalidRules
+from registry.values import limits
 from registry.values.hcl import HclReader, quote_hcl
 from registry.values.quote import quote
 
@@ -18,7 +19,7 @@ UNNAMED: Final = ("acl", "keyring", "operator")
 ATTRIBUTES: Final = {"service": ("intentions", "intention"), "key": ("secrets", "secret")}
 
 #: The longest text, in characters: about 3,000 rules. It bounds the time for one policy.
-RULES_LENGTH_MAX: Final = 128 * 1024
+RULES_LENGTH_MAX: Final = limits.RULES.maximum
 
 _USUAL_LEVELS: Final = ("read", "write", "deny")
 _LEVELS: Final = {"key": ("read", "list", "write", "deny"), "secret": ("read", "deny")}

@@ -10,14 +10,16 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator, Mapping
+from itertools import islice
 
 import msgspec
 
 from registry.config.check_types import schedules
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError
+from registry.errors import ConfigError, TooLarge
 from registry.state.mesh.proxy_rules import mesh_error
+from registry.values import limits
 from registry.values.catalog import (
     PORT_MAX,
     ServiceAddress,
@@ -29,6 +31,9 @@ from registry.values.durations import SECOND, format_duration
 
 DNS_LABEL_LENGTH_MAX = 63
 CHECK_INTERVAL_NS_MIN = SECOND
+
+#: Warnings about the tags of one service. Hundreds of tags would fill the log.
+_TAG_WARNINGS_MAX = 3
 
 STATUSES = ("passing", "warning", "critical")
 
@@ -45,6 +50,7 @@ class DefinitionRefused(ConfigError):
 
 def validate_service(service: ServiceDefinition) -> None:
     """Raise `DefinitionRefused` for the first error, in the order of the API."""
+    _validate_sizes(service)
     if not service.name:
         raise DefinitionRefused("Missing service name")
     if service.address and _is_unspecified(service.address):
@@ -71,12 +77,22 @@ def validate_service(service: ServiceDefinition) -> None:
 
 def validate_check(check: CheckDefinition) -> None:
     """Raise `DefinitionRefused` if a check of `/v1/agent/check/register` is invalid."""
+    _validate_sizes(check)
     if not check.name:
         raise DefinitionRefused("Missing check name")
     if check.status and check.status not in STATUSES:
         raise DefinitionRefused("Bad check status")
     if reason := check_error(check):
         raise DefinitionRefused(f"Invalid check: {reason}")
+
+
+def _validate_sizes(definition: ServiceDefinition | CheckDefinition) -> None:
+    try:
+        limits.DEFINITION.validate(limits.validate_sizes(definition))
+        if isinstance(definition, ServiceDefinition):
+            limits.validate_copied_tags(definition.tags, len(definition.checks))
+    except TooLarge as error:
+        raise DefinitionRefused(str(error), status=413) from None
 
 
 def check_error(check: CheckDefinition) -> str:
@@ -149,7 +165,8 @@ def with_minimums(
 
 
 def service_warnings(service: ServiceDefinition) -> list[str]:
-    return [*dns_warnings("service name", service.name), *dns_warnings("tag", *service.tags)]
+    of_tags = islice(dns_warnings("tag", *service.tags), _TAG_WARNINGS_MAX)
+    return [*dns_warnings("service name", service.name), *of_tags]
 
 
 def dns_warnings(what: str, *names: str) -> Iterator[str]:

@@ -10,6 +10,7 @@ import msgspec
 
 from registry.values.catalog import ServiceAddress, ServicePort, Weights
 from registry.values.durations import SECOND
+from registry.values.limits import CHECK_NAME
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -52,6 +53,8 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     #: For check types whose fields are not listed above: the key of the type and its settings.
     plugin_type: str = ""
     plugin_settings: dict[str, object] = msgspec.field(default_factory=dict)
+
+    name_limit = CHECK_NAME
 
 
 class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -26,6 +26,7 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
     """
     try:
         value = json.loads(text, parse_constant=_no_constant, parse_int=parse_integer)
+        value = without_surrogates(value)
     except json.JSONDecodeError as error:
         where = f"{path}:{error.lineno}:{error.colno}"
         raise ConfigError(f"invalid JSON: {_lowered(error.msg)}", file=where) from None
@@ -37,7 +38,7 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
         raise ConfigError(
             "invalid JSON: a configuration file holds one object, {...}", file=f"{path}:1"
         )
-    return dict(without_surrogates(value))
+    return value
 
 
 def load_hcl(path: Path, text: str) -> Mapping[str, Any]:

@@ -123,7 +123,7 @@ class AllowedHosts:
             or name.endswith(self._endings)
             or name in await asyncio.to_thread(_names_in_hosts_file)
         )
-        if ours and len(self.known) < _KNOWN_MAX:
+        if ours and len(self.known) < _KNOWN_MAX and len(host) <= _SHOWN_MAX:
             self.known.add(host)
         return ours
 

@@ -45,6 +45,7 @@ from registry.http.operations import HttpError as HttpError
 from registry.http.subjects import Subject, Subjects
 from registry.server.reading.shared_reads import SharedReads
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.values import limits
 
 if TYPE_CHECKING:
     from registry.http.caching import CachedReads
@@ -112,7 +113,7 @@ _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 
 
 def parse_query(raw: bytes) -> Parameters:
-    """Decode the query string. Raise `ValueError` for an invalid `%` escape."""
+    """Decode the query string. Raise `ValueError` for an invalid `%` escape, or `TooLarge`."""
     if not raw:
         return NO_PARAMETERS
     return _decode_short(raw) if len(raw) <= _SHORT_BYTES else _decode(raw)
@@ -122,7 +123,9 @@ def _decode(raw: bytes) -> Parameters:
     if b"%" in raw and _BAD_ESCAPE.search(raw):
         raise ValueError("invalid URL escape in the query string")
     pairs, unblocked = [], []
-    for part in raw.replace(b";", b"&").split(b"&"):
+    parts = raw.replace(b";", b"&").split(b"&", limits.PARAMETERS.maximum)
+    limits.PARAMETERS.validate(len(parts))
+    for part in parts:
         if part:
             name, _, value = part.partition(b"=")
             pairs.append((_unescaped(name).decode("utf-8", "replace"), _unescaped(value)))

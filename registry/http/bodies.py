@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
 
 from registry.http.api import ApiRequest
 from registry.http.operations import Body, Refusal
+from registry.throttle import take_turn
+from registry.values import limits
 
 UNDECODABLE: Final = Refusal(400, "Request decode failed: …")
 BODY_TOO_LARGE: Final = Refusal(413, "Request body(… bytes) too large…")
+
+#: A body up to this size, and with this many values at most, is handled in about a millisecond.
+_SMALL_BYTES, _SMALL_VALUES = 16 << 10, 128
+
+#: For `bytes.translate`: opening brackets become 1, closing ones -1, and all else is deleted.
+_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
 
 _SURROGATES = re.compile("[\ud800-\udfff]")
 
@@ -24,20 +34,61 @@ def json_body(shape: Any, *, required: bool = True) -> Body:
 
 async def read_json(request: ApiRequest, invalid: Refusal = UNDECODABLE) -> Any:
     """Return the decoded body, or {} if it is null. Raises like `decode_json`."""
-    value = decode_json(await request.body(), invalid)
+    value = decode_json(await json_bytes(request), invalid)
     return {} if value is None else value
 
 
+async def json_bytes(request: ApiRequest) -> bytes:
+    """Return the body for `decode_json`; a large one when it is the request's turn."""
+    body = await request.body()
+    await wait_if_large(body)
+    return body
+
+
+async def wait_if_large(body: bytes) -> None:
+    if len(body) > _SMALL_BYTES or _count_values(body) > _SMALL_VALUES:
+        await take_turn(len(body))
+
+
+def _count_values(text: bytes) -> int:
+    """Count the values in JSON. Empty lists and objects, and marks in strings, add one each."""
+    return 1 + text.count(b",") + text.count(b"[") + text.count(b"{")
+
+
+def validate_shape(body: bytes, invalid: Refusal = UNDECODABLE) -> int:
+    """Return the number of values or more, without decoding any.
+
+    Raise `invalid` for too deep nesting, and `TooLarge` for too many values.
+    """
+    if (count := _count_values(body)) <= limits.NESTING.maximum:
+        return count
+    # Each value has a name and a text at most. What follows that many is left as it is.
+    quotes_max = 4 * limits.JSON_VALUES.maximum
+    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
+    marks = b'"'.join(unescaped.split(b'"', quotes_max)[::2])
+    steps = marks.translate(_STEPS, _NO_BRACKETS)[: 2 * limits.JSON_VALUES.maximum]
+    if max(accumulate(memoryview(steps).cast("b")), default=0) > limits.NESTING.maximum:
+        raise invalid.error(f"nested too deeply; use at most {limits.NESTING.maximum} levels")
+    count = _count_values(marks) - marks.count(b"[]") - marks.count(b"{}")
+    limits.JSON_VALUES.validate(count)
+    return count
+
+
 def decode_json(body: bytes, invalid: Refusal = UNDECODABLE) -> Any:
-    """Decode the JSON value at the start of `body`. Raise `invalid` if there is none."""
+    """Decode the JSON value at the start of `body`. Raise `invalid` if there is none.
+
+    Raises `TooLarge` for too many values, or too long a list.
+    """
     if not body or body.isspace():
         raise invalid.error("EOF")
+    count = validate_shape(body, invalid)
     try:
-        return msgspec.json.decode(body)
-    except RecursionError:
-        raise invalid.error("nested too deeply") from None
+        value = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return _decode_leniently(body, invalid)
+        value = _decode_leniently(body, invalid)
+    if count > limits.LIST.maximum:
+        limits.validate_sizes(value)
+    return value
 
 
 def _decode_leniently(body: bytes, invalid: Refusal) -> Any:
@@ -48,7 +99,7 @@ def _decode_leniently(body: bytes, invalid: Refusal) -> Any:
     try:
         text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
         value, _ = _LENIENT.raw_decode(text)
-    except (ValueError, RecursionError) as problem:
+    except ValueError as problem:
         is_cut = isinstance(problem, json.JSONDecodeError) and problem.pos == len(text)
         raise invalid.error("unexpected EOF" if is_cut else problem) from None
     return _without_surrogates(value) if b"\\u" in body else value

@@ -13,6 +13,7 @@ accepts becomes a MISS.
 
 from __future__ import annotations
 
+import hashlib
 import re
 import time
 from collections import OrderedDict
@@ -26,7 +27,7 @@ from registry.http.api import ApiRequest
 from registry.http.params import CACHE_CONTROL, FILTER, INVALID_CACHE_CONTROL
 from registry.state.base import Query, ReadOptions, ReadResult
 
-#: Most queries to remember; the least recently used one is dropped. Each takes about 200 bytes.
+#: Most queries to remember; the least recently used one is dropped. Each takes about 300 bytes.
 ENTRIES_MAX = 4096
 
 #: A query not repeated within this time, in seconds, is forgotten.
@@ -79,7 +80,7 @@ class AnswerCache:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        #: Query -> when it was last a MISS, and when it was last made.
+        #: Digest of a query -> when it was last a MISS, and when it was last made.
         self._times: OrderedDict[object, tuple[float, float]] = OrderedDict()
 
     def attached(self, request: ApiRequest) -> ApiRequest:
@@ -94,7 +95,8 @@ class AnswerCache:
         `waited`: the read had to wait for a change, so no cache entry could have answered it.
         """
         now = self._clock()
-        question = (request.token, question)  # a HIT must not show what other tokens have asked
+        # A digest has the same size for any query. A HIT must not show what other tokens asked.
+        question = hashlib.blake2b(repr((request.token, question)).encode()).digest()
         fetched_s, asked_s = self._times.pop(question, (now, now - ENTRY_TTL_S))
         hit, age_s = now - asked_s < ENTRY_TTL_S and not waited, 0.0
         if not request.pattern.startswith(REFRESHED):

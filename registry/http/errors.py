@@ -12,6 +12,7 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.http.api import ApiResponse, HttpError, text_response
 from registry.state.base import Refused
 from registry.values.acl import HIDDEN
+from registry.values.limits import MESSAGE, printable
 from registry.values.quote import quote
 
 logger = logging.getLogger("registry.http")
@@ -93,9 +94,14 @@ def _shortened(text: str) -> str:
     return start if len(raw) <= _DENIED_TEXT_BYTES_MAX else f"{start}…"
 
 
+def _error_text(text: str, status: int) -> ApiResponse:
+    """The text may repeat the request. Some errors are lists with a line for each item."""
+    return text_response(printable(text, MESSAGE, keep="\n\t"), status)
+
+
 def _unexplained_response(problem: Exception) -> ApiResponse:
     if isinstance(problem, HttpError):
-        response = text_response(problem.text, problem.status)
+        response = _error_text(problem.text, problem.status)
         if not problem.text:
             response.content_type = ""
         response.headers.extend(problem.headers)
@@ -103,7 +109,7 @@ def _unexplained_response(problem: Exception) -> ApiResponse:
     if isinstance(problem, errors.NotLeader):
         return text_response(NO_LEADER, 500)
     if isinstance(problem, DefinitionRefused):
-        return text_response(problem.reason, problem.status)
+        return _error_text(problem.reason, problem.status)
     if isinstance(problem, errors.RegistryError):
         status = next((code for kind, code in ERROR_STATUS if isinstance(problem, kind)), 500)
         headers = (("Retry-After", "1"),) if status == 429 else ()

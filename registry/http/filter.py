@@ -1,26 +1,25 @@
-"""Compiles `?filter=` (`registry.server.reading.filters`), with errors as HTTP statuses."""
+"""The errors of `?filter=` (`registry.server.reading.filters`) as HTTP statuses."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from registry.http.api import HttpError
-from registry.server.reading.filters import (
-    FilterTooLarge,
-    InvalidFilter,
-    Predicate,
-    compile_expression,
-)
+from registry.server.reading.filters import FilterTooLarge, InvalidFilter
 
 TOO_LARGE = "Bad request: the filter expression is too large"
 
 
-def compile_filter(expression: str, kind: type) -> Predicate:
-    """Compile an expression for items of this type.
+@contextmanager
+def filter_errors() -> Iterator[None]:
+    """Raise `HttpError` for an expression that the block cannot compile.
 
-    Raise `HttpError`: 500 with Consul's text for an invalid expression, or 400 if the expression
-    exceeds our own limits, which Consul does not have.
+    That is 500 with Consul's text for an invalid expression, or 400 if the expression exceeds our
+    own limits, which Consul does not have.
     """
     try:
-        return compile_expression(expression, kind)
+        yield
     except FilterTooLarge as problem:
         raise HttpError(400, f"{TOO_LARGE}: {problem}") from None
     except InvalidFilter as problem:

@@ -72,7 +72,10 @@ _BY_PIPELINE: Final = (
     Refusal(400, "…"),
     Refusal(403, BLOCKED),
     Refusal(403, RESTRICTED),
+    Refusal(413, "Too large: …"),
+    Refusal(414, "Too large: …"),
     Refusal(429, "Too many connections from this address: …"),
+    Refusal(431, "…"),
 )
 _BY_ROUTER: Final = (Refusal(301), Refusal(400))
 
@@ -84,8 +87,10 @@ _STATUS_NAMES: Final = {
     404: "Not found",
     409: "Conflict with another change",
     413: "Too large",
+    414: "URL too long",
     415: "Not available in this form",
     429: "Too many connections",
+    431: "Headers too large",
     500: "Rejected",
 }
 

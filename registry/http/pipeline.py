@@ -22,7 +22,7 @@ from starlette.types import Receive
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
-from registry.errors import PermissionDenied
+from registry.errors import PermissionDenied, TooLarge
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
     NO_PARAMETERS,
@@ -50,12 +50,10 @@ from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
 from registry.urls import shown_url
+from registry.values import limits
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
-
-#: Longest URL in the log, in characters. Otherwise a few requests could fill the disk.
-_SHOWN_URL_MAX = 2048
 
 RESTRICTED = "Access is restricted"
 NOT_REDIRECTED = (
@@ -71,8 +69,8 @@ _INDEXED_DENIALS = tuple(
     f"/v1/{name}" for name in ("acl", "catalog", "coordinate", "health", "query", "session")
 )
 
-#: Default size limit of a request body.
-BODY_BYTES_MAX = 8 << 20
+#: Methods with a metric of their own. The parser knows dozens more.
+_TIMED_METHODS = frozenset(("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH"))
 
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 
@@ -95,7 +93,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
-        limit = BODY_BYTES_MAX if limit is None else limit
+        limit = limits.BODY.maximum if limit is None else limit
         if self.body is not None and len(self.body) <= limit:
             return self.body
         body, more = await self._next_part(0, limit)
@@ -126,7 +124,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
                 return message["body"], message["more_body"]
         text = (
             f"Request body({size} bytes) too large, max size: {limit} bytes. "
-            "The limits are set in the agent's configuration, under limits."
+            "Send less; `registry docs compatibility` lists the limits in section 9."
         )
         raise HttpError(413, text)
 
@@ -287,6 +285,8 @@ class RequestPipeline:
         started = time.perf_counter_ns()
         try:
             query = parse_query(incoming.query)
+        except TooLarge as error:
+            return self._with_head(text_response(str(error), 414))
         except ValueError as problem:
             client = format_address(incoming.client)
             logger.error("Failed to decode query: from=%s error=%s", client, problem)
@@ -332,7 +332,8 @@ class RequestPipeline:
         except Exception as problem:  # every error gets a response
             response = _error_response(request, incoming.raw_path, incoming.query, problem)
         took_ns = time.perf_counter_ns() - started
-        self._timer(request.method, request.pattern)(took_ns / 1_000_000)
+        method = request.method if request.method in _TIMED_METHODS else "OTHER"
+        self._timer(method, request.pattern)(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
             described = _described(request, incoming.raw_path, incoming.query)
             logger.debug("Request finished: %s latency=%s", described, format_duration(took_ns))
@@ -392,7 +393,7 @@ def _error_response(
     request: ApiRequest, path: bytes, query: bytes, problem: Exception
 ) -> ApiResponse:
     described = _described(request, path, query)
-    logger.error("Request error: %s error=%s", described, _quoted(str(problem)))
+    logger.error("Request error: %s error=%s", described, _quoted(limits.shortened(str(problem))))
     response = to_response(problem)
     is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
     if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
@@ -413,8 +414,9 @@ def _described(request: ApiRequest, path: bytes, query: bytes) -> str:
         url = f"{request.pattern}<hidden>"
     if query:
         url += "?" + query.decode("latin-1").replace(";", "&")
-    shown = shown_url(url[:_SHOWN_URL_MAX], "<hidden>", ("text",))  # `text` is a searched value
-    if len(url) > _SHOWN_URL_MAX:
+    most = limits.QUOTED.maximum
+    shown = shown_url(url[:most], "<hidden>", ("text",))  # `text` is a searched value
+    if len(url) > most:
         shown += f"…({len(url)} characters)"
     return f"method={request.method} url={shown} from={format_address(request.client)}"
 

@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from typing import Any, cast
+from typing import Any, NoReturn, cast
 
 import httptools
 import msgspec
@@ -37,6 +37,8 @@ from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.listener import Accepted
 from registry.shares import current_caller
+from registry.throttle import call_in_turn, take_turn
+from registry.values import limits
 
 logger = logging.getLogger("registry.http")
 
@@ -51,11 +53,9 @@ STARTS_PER_TURN = 64
 #: While more steps than this wait for their turn, new packets wait too.
 _BACKLOG_MAX = 256
 
-#: Most headers of a request. Programs send about a dozen.
-HEADERS_MAX = 1000
-
-#: Largest request line plus headers, the same as in Go's server.
-HEADER_BYTES_MAX = 1 << 20
+#: A packet with more lines (headers, chunks or requests) takes over a millisecond to parse, and a
+#: longer URL to decode. They wait for their turn (`registry.throttle`).
+_LINES_MAX, _SHORT_URL_BYTES = 1024, 4096
 
 #: An address may have this many connections more than its limit without a request, or waiting for
 #: the error response. (Consul resets them.) A further one displaces the oldest of them.
@@ -63,8 +63,6 @@ REFUSED_AT_ONCE_MAX = 64
 
 #: How long to discard further input of a rejected client, in seconds.
 LINGER_S = 1.0
-
-_HEAD_TOO_LARGE = "431 Request Header Fields Too Large"
 
 #: Longer packets are not looked up in the kept answers. A browser's request has about 700 bytes.
 _PACKET_BYTES_MAX = 2048
@@ -202,7 +200,9 @@ class ApiProtocol(asyncio.Protocol):
         self._is_parsing = False
         self._held = b""  # a packet that waits for its turn, or for `_round`
         self._round: asyncio.Future[None] | None = None
-        self._head_bytes = 0
+        self._postponed = b""  # packets with many lines; reading pauses until they are parsed
+        self._head_bytes = 0  # received since the end of a head, or the last part of a body
+        self._header_bytes = self._header_count = 0  # of this request, with its trailers
         self._expects_continue = False
         #: The request whose body is being parsed.
         self._receiving: _Exchange | None = None
@@ -285,6 +285,7 @@ class ApiProtocol(asyncio.Protocol):
             not (self._queue or self._is_parsing or self._writing_paused or self._over_limit)
             and self._is_counted
             and self._farewell is None
+            and not self._postponed
             and len(data) <= _PACKET_BYTES_MAX
         )
 
@@ -327,15 +328,28 @@ class ApiProtocol(asyncio.Protocol):
             self._take_packet(data, self._is_alone(data))
 
     def _take_packet(self, data: bytes, is_alone: bool) -> None:
-        self._head_bytes += len(data)  # the end of a head and each part of a body reset it
-        if self._head_bytes > HEADER_BYTES_MAX:
-            self._reject(431, _HEAD_TOO_LARGE)
+        if self._postponed:
+            self._postponed += data
+        elif is_alone or self._farewell is not None or data.count(b"\n") <= _LINES_MAX:
+            self._parse_packet(data, is_alone)
+        else:
+            self._postponed = data
+            call_in_turn(len(data), self._parse_postponed)
+            self._regulate_reading()
+
+    def _parse_postponed(self) -> None:
+        data, self._postponed = self._postponed, b""
+        if not self.transport.is_closing():
+            self._parse_packet(data, is_alone=False)
+
+    def _parse_packet(self, data: bytes, is_alone: bool) -> None:
+        self._head_bytes += len(data)
         try:
             self._parse(data)
         except httptools.HttpParserError:
             self._reject(400, "400 Bad Request")
-        if len(self._headers) > HEADERS_MAX:
-            self._reject(431, _HEAD_TOO_LARGE)
+        if self._head_bytes > limits.HEAD.maximum:  # the parser still collects one header
+            self._reject(431, str(limits.HEAD.error()))
         if is_alone and len(self._queue) == 1 and not self._is_parsing and self._farewell is None:
             if "/" not in self._queue[0].headers.get("host", ""):  # only valid on a unix socket
                 self._queue[0].packet = data
@@ -406,12 +420,25 @@ class ApiProtocol(asyncio.Protocol):
         if self._url and self._farewell is None:  # the first head counts from `connection_made`
             self.deadline_s = self._loop.time() + self._deadlines.head_s
         self._url, self._headers, self._expects_continue = b"", [], False
-        self._is_parsing = True
+        self._is_parsing, self._header_bytes, self._header_count = True, 0, 0
 
     def on_url(self, url: bytes) -> None:
         self._url += url
+        self._header_bytes += len(url)
+        if len(self._url) > limits.URL.maximum:
+            self._stop_parsing(414, limits.URL)
+
+    def _stop_parsing(self, status: int, limit: limits.Limit) -> NoReturn:
+        self._reject(status, str(limit.error()))
+        raise limit.error()  # the parser passes it on as its own error
 
     def on_header(self, name: bytes, value: bytes) -> None:
+        self._header_bytes += len(name) + len(value)
+        self._header_count += 1
+        if self._header_count > limits.HEADERS.maximum:
+            self._stop_parsing(431, limits.HEADERS)
+        if self._header_bytes > limits.HEAD.maximum:
+            self._stop_parsing(431, limits.HEAD)
         if self._receiving is not None:
             return  # a trailer must not become a header (RFC 9110, section 6.5.1)
         name, value = name.lower(), value.rstrip(b" \t")
@@ -424,9 +451,7 @@ class ApiProtocol(asyncio.Protocol):
     def on_headers_complete(self) -> None:
         if not self._is_counted:
             self._count_connection()
-        if len(self._headers) > HEADERS_MAX:
-            self._reject(431, _HEAD_TOO_LARGE)
-        elif self._over_limit:
+        if self._over_limit:
             text = (
                 f"Too many connections from this address: {self._over_limit} are open, "
                 f"the limit is {self._limit.maximum} (limits.http_max_conns_per_client)"
@@ -481,6 +506,7 @@ class ApiProtocol(asyncio.Protocol):
 
     def _regulate_reading(self) -> None:
         is_full = len(self._queue) > PIPELINED_MAX or self._unread_bytes > UNREAD_BYTES_MAX
+        is_full = is_full or bool(self._postponed)
         if is_full != self._reading_paused and not self.transport.is_closing():
             self._reading_paused = is_full
             if is_full:
@@ -529,6 +555,8 @@ class ApiProtocol(asyncio.Protocol):
             if exchange.write is not None:
                 response = await self._pipeline.repeat_write(exchange.write, self._client)
             else:
+                if len(exchange.target) > _SHORT_URL_BYTES:
+                    await take_turn(len(exchange.target))
                 response = await self._pipeline.answer(self._incoming(exchange))
             if response.stream is not None:
                 await self._send_stream(exchange, response, response.stream)
@@ -540,7 +568,7 @@ class ApiProtocol(asyncio.Protocol):
             exchange.is_answered = True
         except Exception:
             path, _ = _split_target(exchange.target)
-            logger.exception("Request failed: path=%s", path.decode("latin-1"))
+            logger.exception("Request failed: path=%s", limits.shortened(path.decode("latin-1")))
             exchange.keep_alive = False
             if not exchange.has_started:
                 failure = ApiResponse(

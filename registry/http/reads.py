@@ -18,10 +18,10 @@ from registry.http.api import (
     index_headers,
 )
 from registry.http.errors import to_error
-from registry.http.filter import compile_filter
+from registry.http.filter import filter_errors
 from registry.http.long_answers import set_list
 from registry.http.params import FILTER, NEAR, NO_PATH, NODE_META
-from registry.server.reading.filters import Predicate, prepare_parser
+from registry.server.reading.filters import Predicate, compile_soon
 from registry.state.base import Query, ReadResult, Refused
 
 T = TypeVar("T")
@@ -139,8 +139,8 @@ async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:
     """Compile `?filter=` for items of a type. Return None if there is no filter."""
     if not (expression := FILTER.of(request)):
         return None
-    await prepare_parser()
-    return compile_filter(expression, kind)
+    with filter_errors():
+        return await compile_soon(expression, kind)
 
 
 def apply_filter(fits: Predicate | None, items: Iterable[T]) -> list[T]:

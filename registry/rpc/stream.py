@@ -29,6 +29,7 @@ import msgspec
 
 from registry.errors import LocalProtocolError, Overloaded, RemoteProtocolError, TooLarge
 from registry.rpc.faults import Fault, fault_of
+from registry.values.limits import CALL
 
 #: The first bytes that a dialler sends. They expose other protocols before anything is parsed.
 PREFACE = b"registry-rpc\n"
@@ -152,7 +153,7 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
     frame_bytes_max: int = 256 << 20
     #: The largest frame that a dialler sends: the largest Raft command, with room for its encoding.
     #: An acceptor must buffer this much for any host that connects.
-    request_bytes_max: int = 2 << 20
+    request_bytes_max: int = CALL.maximum
     #: The largest Hello, and so all that an acceptor buffers for a host before it is accepted.
     hello_bytes_max: int = 4096
     #: Open requests: more than the blocking reads and the other calls that an agent allows its

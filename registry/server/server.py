@@ -75,6 +75,7 @@ from registry.state.base import (
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
 from registry.state.level import RaiseLevel, has_level
+from registry.state.limits import validate_command
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -304,8 +305,9 @@ class Server:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
 
         Only a command that was refused before it was appended is tried again. If the outcome is
-        unknown, `OutcomeUnknown` is raised.
+        unknown, `OutcomeUnknown` is raised. Raises `TooLarge` for a command above the limits.
         """
+        validate_command(command)
         if (
             self.validators
             and self.gate is None

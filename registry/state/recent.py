@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 
 #: Rows for each kind of topic. A row takes about 200 bytes.
 ROWS_MAX: Final = 20_000
+#: The length of their names together. Long names leave room for fewer rows.
+NAMES_LENGTH_MAX: Final = 4 << 20
 
 #: The parts that a client can follow: one item (a key, a service, a node), or all items of a kind.
 RecentKind = Literal[
@@ -103,18 +105,22 @@ class Followed(msgspec.Struct, frozen=True, array_like=True):
 class _LastIndexes:
     """The index of the last change of each name. The latest change comes last."""
 
-    __slots__ = ("_rows", "since")
+    __slots__ = ("_length", "_rows", "since")
 
     def __init__(self, since: int) -> None:
         #: The table has all changes after this index.
         self.since = since
         self._rows: OrderedDict[Any, int] = OrderedDict()
+        self._length = 0
 
     def note(self, name: str | bytes, index: int) -> None:
+        if name not in self._rows:
+            self._length += len(name)
         self._rows[name] = index
         self._rows.move_to_end(name)
-        if len(self._rows) > ROWS_MAX:
-            self.since = self._rows.popitem(last=False)[1]
+        while len(self._rows) > ROWS_MAX or self._length > NAMES_LENGTH_MAX:
+            oldest, self.since = self._rows.popitem(last=False)
+            self._length -= len(oldest)
 
     def has_changed(self, name: str | bytes, index: int) -> bool:
         return self._rows.get(name, 0) > index

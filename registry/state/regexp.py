@@ -10,9 +10,10 @@ from functools import lru_cache
 from typing import Any
 
 from registry.errors import StorageError
+from registry.values import limits
 
 #: Longer patterns are rejected before they are compiled.
-LENGTH_MAX = 4096
+LENGTH_MAX = limits.PATTERN.maximum
 
 #: The most bytes that one compiled pattern and its cached states may use.
 MEMORY_MAX = 1 << 20
@@ -50,6 +51,9 @@ class Pattern:
             self._compiled = re2.compile(text, _options())
         except (re2.error, UnicodeEncodeError) as problem:
             raise PatternError(_reason(problem)) from problem
+        finally:
+            re2.purge()  # its own cache would keep 128 patterns of any size
+        self.instructions: int = self._compiled.programsize
 
     def found_in(self, text: str) -> bool:
         """Whether the pattern matches anywhere in the text."""
@@ -75,7 +79,7 @@ def _reason(problem: Exception) -> str:
     return f"{what}: `{where}`" if colon else what
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=(32 << 20) // MEMORY_MAX)
 def compile_pattern(text: str) -> Pattern:
-    """The compiled pattern, from a cache of the last 256. Raises `PatternError`."""
+    """The compiled pattern, from a cache of 32 MiB at most. Raises `PatternError`."""
     return Pattern(text)

@@ -37,13 +37,14 @@ from registry.state.kv import KvEntry, KvValue, SecretValue
 from registry.state.level import has_level
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
+from registry.values import limits
 from registry.values.bounds import Bound, Unsigned
 from registry.values.catalog import Check, Node, Service
 from registry.values.quote import quote
 from registry.values.uuids import strict_uuid_error
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
-OPERATIONS_MAX: Final = 64
+OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
 #: Limits for get-tree in a transaction that writes: every server reads these keys while it applies
 #: the command.
 READ_KEYS_MAX: Final = 4096

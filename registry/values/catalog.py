@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from registry.values.bounds import Unsigned
+from registry.values.limits import CHECK_NAME
 from registry.values.quote import quote
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
@@ -130,6 +131,8 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     definition: CheckSpec = CheckSpec()
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
+
+    name_limit = CHECK_NAME
 
 
 # Rules that both the agent and the catalog enforce. The error texts are part of the API.

@@ -15,10 +15,11 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 from registry.errors import HclError
+from registry.values import limits
 from registry.values.quote import quote
 
 #: Limit of nesting: deeper than any key needs, and well below the interpreter's own limit.
-DEPTH_MAX = 64
+DEPTH_MAX = limits.EXPRESSION_NESTING.maximum
 
 
 def parse_integer(digits: str) -> int | float:

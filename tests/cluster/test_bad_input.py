@@ -406,7 +406,7 @@ def test_checks_with_invalid_settings_are_critical(agent: AgentProcess) -> None:
         pytest.param(b"\x16\x03\x01\x00\xa5\x01\x00\x00\xa1" + b"x" * 160, 400, id="TLS"),
         pytest.param(GET + b"X: a\0b\r\n\r\n", 400, id="zero byte"),
         pytest.param(GET + b"X: " + b"y" * 2_000_000, 431, id="giant header"),
-        pytest.param(b"GET /v1/kv/" + b"y" * 2_000_000, 431, id="giant path"),
+        pytest.param(b"GET /v1/kv/" + b"y" * 2_000_000, 414, id="giant path"),
         pytest.param(PUT + b"Content-Length: 10\r\n\r\nabc", 0, id="half a body"),
         pytest.param(b"GET /v1/st", 0, id="half a head"),
         pytest.param(b"", 0, id="nothing"),
@@ -429,7 +429,7 @@ def test_a_chunked_value_has_the_same_size_limit(agent: AgentProcess) -> None:
     assert agent.client.kv_get("chunked") == b"v" * VALUE_BYTES_MAX
 
 
-@pytest.mark.parametrize("size", [10_000, 1_000_000])
+@pytest.mark.parametrize("size", [10_000, 60_000])
 def test_a_huge_filter_is_rejected_quickly(agent: AgentProcess, size: int) -> None:
     expression = b"(" * size + b"Node%20==%20a"
     request = b"GET /v1/catalog/nodes?filter=" + expression + b" HTTP/1.1\r\n" + HOST + CLOSE

@@ -18,6 +18,9 @@ from typing import NamedTuple
 
 from .settings import Settings
 
+#: Maximum number of profiles in a request. Each needs two reads, which may block.
+PROFILES_MAX = 32
+
 
 class ConfigProblem(Exception):
     """The keys do not form a valid configuration; the text names the key and the reason."""
@@ -45,6 +48,8 @@ class Wanted(NamedTuple):
         if not all(app.split("/")):
             raise ValueError(f"invalid application name: {app!r}")
         found = [name for given in profiles for name in given.split(",") if name]
+        if len(found) > PROFILES_MAX:
+            raise ValueError(f"too many profiles: use at most {PROFILES_MAX}")
         for name in (*found, instance):
             if "/" in name:
                 raise ValueError(f"a profile or instance must not contain a slash: {name!r}")

@@ -62,7 +62,10 @@ OPERATION: Final = Operation(
             "profile",
             "A profile, or several with commas; later ones override earlier ones.",
             repeated=True,
-            refusals=(Refusal(400, "a profile or instance must not contain a slash: …"),),
+            refusals=(
+                Refusal(400, "a profile or instance must not contain a slash: …"),
+                Refusal(400, "too many profiles: …"),
+            ),
         ),
         Parameter("instance", "The instance; its layer overrides all others."),
         Parameter(

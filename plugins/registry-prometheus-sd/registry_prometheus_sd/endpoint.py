@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections import OrderedDict
 
 import httpx
 import msgspec
@@ -18,6 +17,7 @@ from registry.client import key_path
 from registry.hooks import PluginContext
 from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
 from registry.http.operations import Answer, Operation, Parameter, Refusal
+from registry.values.sized_cache import SizedCache
 
 from .settings import Settings
 from .targets import target_group
@@ -27,8 +27,8 @@ PATH = "/v1/prometheus/sd"
 #: Maximum number of concurrent requests to the agent.
 CONCURRENT_MAX = 16
 
-#: Maximum number of cached services; the least recently used one is dropped.
-CACHED_MAX = 4096
+#: Maximum size of the cached targets, and the memory around those of one service.
+CACHED_BYTES_MAX, _ENTRY_BYTES = 32 << 20, 1000
 
 #: Parameters that are passed on to the API.
 PASSED_ON = ("tag", "node-meta", "filter", "passing", "stale", "consistent")
@@ -67,7 +67,7 @@ class Endpoint:
 
     def __init__(self) -> None:
         self._context: PluginContext | None = None
-        self._cache: OrderedDict[object, CachedTargets] = OrderedDict()
+        self._cache = SizedCache[CachedTargets](CACHED_BYTES_MAX)
         self._request_slots = asyncio.Semaphore(CONCURRENT_MAX)
         #: Number of conversions, that is, cache misses.
         self.conversions = 0
@@ -75,7 +75,7 @@ class Endpoint:
     def configure(self, context: PluginContext) -> None:
         """Use the current settings, and clear the cache."""
         self._context = context
-        self._cache.clear()
+        self._cache = SizedCache(CACHED_BYTES_MAX)
 
     async def serve(self, request: ApiRequest) -> ApiResponse:
         if self._context is None:
@@ -95,16 +95,15 @@ class Endpoint:
         key, now = (service, search.key), time.monotonic()
         # The same index has other instances after the rights of the token have changed.
         index += hashlib.blake2b(body, digest_size=16).hexdigest()
-        cached = self._cache.pop(key, None)
+        cached = self._cache.get(key)
         if cached is None or cached.index != index or now >= cached.until:
             settings: Settings = search.context.settings
             cached = CachedTargets(
                 index, now + settings.cache_s, _convert(body, settings.tag_separator)
             )
             self.conversions += 1
-        self._cache[key] = cached
-        if len(self._cache) > CACHED_MAX:
-            self._cache.popitem(last=False)
+            size_bytes = _ENTRY_BYTES + 4 * len(service) + sum(map(len, cached.groups))
+            self._cache.put(key, cached, size_bytes)
         return cached.groups
 
 
@@ -127,8 +126,8 @@ class _Search:
         }
         if token := query.get("token"):
             self._headers["x-consul-token"] = token
-        #: Everything that can make the response for the same service differ.
-        self.key = (*self._parameters, *self._headers.items())
+        #: A digest of everything that can make the response for the same service differ.
+        self.key = hashlib.blake2b(repr((self._parameters, self._headers)).encode()).digest()
 
     async def services(self) -> list[str]:
         """Return the names of all services with the requested tags."""
@@ -148,6 +147,8 @@ class _Search:
             answer = await self.context.client.get(
                 path, params=httpx.QueryParams(tuple(parameters)), headers=self._headers
             )
+        except httpx.InvalidURL as error:
+            raise HttpError(400, f"prometheus-sd: cannot ask for this service: {error}") from error
         except httpx.HTTPError as problem:
             reason = str(problem) or type(problem).__name__
             raise HttpError(503, f"prometheus-sd: the agent does not answer: {reason}") from problem

@@ -111,16 +111,16 @@ def validate_event(event: AgentEvent) -> None:
     """Raise `Rejected` or `TooLarge` if the event is invalid, with the texts of Consul."""
     if event.tag_filter and not event.service_filter:
         raise Rejected("Cannot provide tag filter without service filter")
+    if _encoded_size(event) > EVENT_BYTES_MAX:
+        raise TooLarge(
+            f"user event exceeds configured limit of {EVENT_BYTES_MAX} bytes before encoding"
+        )
     for kind in ("node", "service", "tag"):
         pattern = getattr(event, f"{kind}_filter")
         try:
             compile_pattern(pattern)
         except PatternError as problem:
             raise Rejected(f"Invalid {kind} filter: error parsing regexp: {problem}") from problem
-    if _encoded_size(event) > EVENT_BYTES_MAX:
-        raise TooLarge(
-            f"user event exceeds configured limit of {EVENT_BYTES_MAX} bytes before encoding"
-        )
 
 
 def _encoded_size(event: AgentEvent) -> int:

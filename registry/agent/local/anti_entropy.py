@@ -50,6 +50,7 @@ from registry.values.catalog import (
     Weights,
 )
 from registry.values.durations import SECOND
+from registry.values.limits import LIST
 from registry.values.retries import retry_pause_s
 
 logger = logging.getLogger("registry.agent")
@@ -413,7 +414,10 @@ class AntiEntropy:
                     raise
 
     async def _write_checks(self, command: Register, token: str | None) -> None:
-        await self._write(command, token)
+        # The catalog copies the service's tags into each check itself.
+        checks = tuple(replace(check, service_tags=None) for check in command.checks)
+        for start in range(0, len(checks) or 1, LIST.maximum):
+            await self._write(replace(command, checks=checks[start : start + LIST.maximum]), token)
         for check in command.checks:
             logger.info("Synced check: check=%s", check.check_id)
 

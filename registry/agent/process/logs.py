@@ -28,6 +28,7 @@ from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.urls import with_shown_urls
+from registry.values.limits import MESSAGE, escaped_json, printable, shortened
 
 ROOT = "registry"
 
@@ -55,8 +56,8 @@ SYSLOG = "/dev/log"
 #: counted.
 TAP_LINES_MAX = 512
 
-_TAIL = re.compile(r'(?:^|[:\s])((?:\s*[\w.-]+=(?:"(?:[^"\\]|\\.)*"|\[[^\]]*\]|[^\s"]*))+)$')
-_PAIR = re.compile(r'([\w.-]+)=("(?:[^"\\]|\\.)*"|\[[^\]]*\]|[^\s"]*)')
+#: A caller chooses parts of a message, so this pattern must not backtrack.
+_PAIR = re.compile(r'(?<![^:\s])([\w.-]++)=("(?:[^"\\]|\\.)*+"|\[[^\[\]]*+\]|[^\s"]*+)(?:\s++|\Z)')
 
 
 def module_of(logger: str) -> str:
@@ -81,17 +82,23 @@ class TextFormatter(logging.Formatter):
         level = _LEVEL_NAMES.get(record.levelname, record.levelname)
         stamp = _format_time(record, "milliseconds")
         module = module_of(record.name)
-        line = f"    {stamp} {f'[{level}]':<7} {module}: {record.getMessage()}"
-        if record.exc_info:
-            line += f"\n{self.formatException(record.exc_info)}"
-        return with_shown_urls(line)
+        message = printable(with_shown_urls(record.getMessage()), MESSAGE)
+        line = f"    {stamp} {f'[{level}]':<7} {module}: {message}"
+        return f"{line}\n{_traceback(self, record)}" if record.exc_info else line
+
+
+def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
+    """Return the record's traceback. The text of an error may repeat a request."""
+    assert record.exc_info, "the caller has checked it"
+    lines = with_shown_urls(formatter.formatException(record.exc_info)).split("\n")
+    return shortened("\n".join(map(printable, lines)), MESSAGE)
 
 
 class JsonFormatter(logging.Formatter):
     """One JSON object per line: four fixed keys, then the fields of the message."""
 
     def format(self, record: logging.LogRecord) -> str:
-        message, fields = split_fields(with_shown_urls(record.getMessage()))
+        message, fields = split_fields(shortened(with_shown_urls(record.getMessage()), MESSAGE))
         line = {
             "@level": _LEVEL_NAMES.get(record.levelname, record.levelname).lower(),
             "@message": message,
@@ -100,20 +107,25 @@ class JsonFormatter(logging.Formatter):
             **fields,
         }
         if record.exc_info:
-            line["stacktrace"] = with_shown_urls(self.formatException(record.exc_info))
-        return "    " + json.dumps(line, ensure_ascii=False)
+            line["stacktrace"] = _traceback(self, record)
+        return "    " + escaped_json(json.dumps(line, ensure_ascii=False))
 
 
 def split_fields(message: str) -> tuple[str, dict[str, str]]:
     """Return the message without the `key=value` pairs at its end, and the pairs."""
-    tail = _TAIL.search(message)
-    if tail is None:
+    start, tail = len(message), []
+    for pair in reversed(list(_PAIR.finditer(message))):
+        if pair.end() != start:
+            break
+        start = pair.start()
+        tail.append(pair.groups())
+    if not tail:
         return message, {}
     fields = {}
-    for name, value in _PAIR.findall(tail.group(1)):
+    for name, value in reversed(tail):
         quoted = value.startswith('"')
         fields[name] = value[1:-1].replace('\\"', '"').replace("\\n", "\n") if quoted else value
-    return message[: tail.start()].rstrip(": "), fields
+    return message[:start].rstrip(": "), fields
 
 
 def formatter(*, as_json: bool) -> logging.Formatter:

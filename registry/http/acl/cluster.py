@@ -7,7 +7,7 @@ from typing import Final
 from registry.http.acl.common import AclRoutes
 from registry.http.acl.views import TokenObject, time_text, token_view
 from registry.http.api import ApiRequest
-from registry.http.bodies import UNDECODABLE, decode_json, json_body
+from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import Refusal, rejections
 from registry.http.params import DATACENTER
 from registry.http.shapes.body_readers import (
@@ -55,7 +55,7 @@ _BOOTSTRAP_FIELDS: Final = fields_of(AclBootstrapCall, "hop")
 )
 async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
     """Create the first management token."""
-    body = decode_json(await request.body() or b"{}") or {}
+    body = decode_json(await json_bytes(request) or b"{}") or {}
     try:
         given = read_fields(body, _BOOTSTRAP_FIELDS, "BootstrapRequest")
     except BodyError as problem:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -28,6 +31,9 @@ routes = AclRoutes()
 REQUESTS_MAX: Final = 256
 #: The policy that the answer names for rules from the request.
 GIVEN_POLICY: Final = "(given rules)"
+
+#: Any caller may send rules. They get one thread, and leave the others to long answers.
+_parser: Final = ThreadPoolExecutor(1, thread_name_prefix="rules")
 
 _INVALID: Final = Refusal(400, "Cannot explain: …")
 _ACCESSOR: Final = argument("accessor", "The accessor of the token.", "Missing token accessor")
@@ -103,18 +109,20 @@ async def explain(request: ApiRequest) -> ExplanationObject:
     else:
         grant = None if accessor or given is None else Grant("")
 
+    try:
+        # Not through the cache, where a stranger's texts would push out those of policies.
+        parse = partial(parse_rules.__wrapped__, given, GIVEN_POLICY)
+        added = await asyncio.get_running_loop().run_in_executor(_parser, parse) if given else ()
+    except InvalidRules as error:
+        raise _INVALID.error(error) from error
+
     def answer(pace: Pace) -> ExplanationObject:
         default = caller.default_policy
         subject = caller if grant is None else rights_of(grant, default, request.agent.datacenter)
-        # Not through the cache, where a stranger's texts would push out those of policies.
-        added = parse_rules.__wrapped__(given or "", GIVEN_POLICY)
         rights = Rights((*subject.rules, *added), subject.default_policy, subject.accessor)
         return _explanation(rights, needs, "observe" if caller.observes else "enforce", pace)
 
-    try:
-        return await in_background(answer)
-    except InvalidRules as problem:
-        raise _INVALID.error(problem) from problem
+    return await in_background(answer)
 
 
 async def _grant(request: ApiRequest, accessor: str) -> Grant:

@@ -6,7 +6,7 @@ from typing import Final, TypedDict
 
 from registry.http.acl.common import AclRoutes, find_one
 from registry.http.api import ApiRequest, Parts, ReadResponse, index_headers
-from registry.http.bodies import UNDECODABLE, decode_json, json_body
+from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import Refusal, argument, rejections
 from registry.http.params import KNOWN_DATACENTER, READ
 from registry.http.reads import answer, ask, read_response
@@ -53,7 +53,7 @@ def _view(token: Token) -> LegacyTokenObject:
 
 async def _command(request: ApiRequest) -> SetLegacyToken:
     try:
-        given = read_fields(decode_json(await request.body() or b"{}"), _FIELDS, "ACL")
+        given = read_fields(decode_json(await json_bytes(request) or b"{}"), _FIELDS, "ACL")
     except BodyError as problem:
         raise UNDECODABLE.error(problem) from None
     secret, name, kind, rules = (given.get(each, "") for each in ("id", "name", "type", "rules"))

@@ -18,11 +18,12 @@ from registry.http.routing import Match
 from registry.http.subjects import Subject
 from registry.urls import with_shown_urls
 from registry.values.acl import HIDDEN
+from registry.values.limits import QUOTED, escaped_json
 
-#: Longest text of a client in a line. Otherwise a few requests could fill the disk.
-TEXT_CHARACTERS_MAX: Final = 2048
 #: Most values of a parameter, and most subjects. The largest stream and transaction have fewer.
 _ITEMS_MAX: Final = 320
+#: The texts of a long list share this many characters.
+_LIST_CHARACTERS: Final = 16 * QUOTED.maximum
 
 #: A shorter token may be an ordinary word. Hiding that word in a key would reveal the token.
 _SEARCHED_TOKEN_LENGTH_MIN: Final = 16
@@ -71,19 +72,22 @@ def shown_subjects(subjects: Iterable[Subject]) -> list[str]:
 def cleaned(fields: Mapping[str, Any], token: str) -> dict[str, Any]:
     """Return the fields with texts that are valid UTF-8, limited in length and without `token`."""
 
-    def clean(text: str) -> str:
+    def clean(text: str, count: int = 1) -> str:
         if len(token) >= _SEARCHED_TOKEN_LENGTH_MIN:
             text = text.replace(token, HIDDEN)
+        share = min(QUOTED.maximum, _LIST_CHARACTERS // count)
         # A client that joins or escapes a URL wrongly moves its token into the path or a value.
-        shown = with_shown_urls(text[:TEXT_CHARACTERS_MAX], HIDDEN)
-        if len(text) > TEXT_CHARACTERS_MAX:
+        shown = with_shown_urls(text[:share], HIDDEN)
+        if len(text) > share:
             shown += f"…({len(text)} characters)"
         return valid_text(shown)
 
     def clean_any(value: Any) -> Any:
         if isinstance(value, dict):
             return cleaned(value, token)
-        return list(map(clean, value)) if isinstance(value, list) else clean(value or "")
+        if isinstance(value, list):
+            return [clean(each, len(value)) for each in value]
+        return clean(value or "")
 
     return {name: clean_any(value) for name, value in fields.items()}
 
@@ -92,7 +96,8 @@ def event_line(kind: str, payload: Mapping[str, Any]) -> bytes:
     """Return one line of the log, with the current time."""
     now = datetime.now(UTC)
     payload = {"version": "1", "type": kind, "timestamp": now, **payload}
-    return encode_json({"created_at": now, "event_type": "audit", "payload": payload}) + b"\n"
+    line = encode_json({"created_at": now, "event_type": "audit", "payload": payload})
+    return escaped_json(line.decode()).encode() + b"\n"
 
 
 def gap_line(lost: int) -> bytes:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from registry.config.values import AUDIT_STAGES
-from registry.errors import ConfigError, RegistryError, TokenNotFound
+from registry.errors import ConfigError, RegistryError, TokenNotFound, TooLarge
 from registry.http.api import (
     NO_PARAMETERS,
     ApiResponse,
@@ -76,7 +76,7 @@ class AuditedPipeline(RequestPipeline):
             return await super().answer(incoming)
         try:
             query = parse_query(incoming.query)
-        except ValueError:
+        except (ValueError, TooLarge):
             query = NO_PARAMETERS  # the request fails, too
         token = sent_token(query, incoming.headers)
         # Resolved first, because the request may delete its own token.

@@ -77,7 +77,7 @@ async def checks(request: ApiRequest) -> ApiResponse:
 )
 async def register(request: ApiRequest) -> None:
     """Register a check with this agent."""
-    definition = await read_definition(request, read_check, validate_check)
+    definition = read_definition(request, await read_json(request), read_check, validate_check)
     local, rights = request.agent.local, await local_rights(request)
     authorize = partial(rights.validate_new_check, definition)
     await local.add_check(replace(definition, token=sync_token(request)), authorize)

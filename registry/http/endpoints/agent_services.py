@@ -61,6 +61,7 @@ from registry.http.shapes.mesh_settings import proxy_view
 from registry.http.shapes.views import View
 from registry.http.targets import blocking_ms
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
+from registry.values.limits import printable
 from registry.watch_views import NO_DEFINITION
 
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.
@@ -86,6 +87,9 @@ NO_SCRIPTS = Refusal(500, "Scripts are disabled on this agent…")
 _UNKNOWN = Refusal(404, "unknown service ID: …")
 _NO_ID = Refusal(500, "Bad request: Missing serviceID")
 _NO_NAME = Refusal(500, "Bad request: Missing service Name")
+
+#: Reading this many checks takes about a millisecond.
+_FEW_CHECKS = 32
 
 MAINTENANCE = "maintenance"
 
@@ -352,7 +356,8 @@ def _health_response(request: ApiRequest, reason: str, body: Any) -> ApiResponse
 
 def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
     # A header is one line of Latin-1, but a name may contain any character.
-    response.headers.append(("X-Consul-Reason", reason.encode("ascii", "replace").decode()))
+    shown = printable(reason).encode("ascii", "replace").decode()
+    response.headers.append(("X-Consul-Reason", shown))
     return response
 
 
@@ -374,6 +379,8 @@ async def register(request: ApiRequest) -> None:
     local, client = request.agent.local, _remote_client(request.client[0])
     authorize = partial((await local_rights(request)).validate_new_service, definition)
     await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)
+    for warning in service_warnings(definition):
+        logger.warning("%s", warning)
     await local.flush()
 
 
@@ -387,23 +394,34 @@ def _remote_client(address: str) -> str:
 
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:
-    definition = await read_definition(request, read_service, validate_service)
-    if transforms := request.agent.plugins.service_transforms():
+    body, transforms = await read_json(request), request.agent.plugins.service_transforms()
+    if not transforms and (name := _name_if_large(body)) is not None:  # a transform may rename it
+        (await request.agent.rights()).validate("service", name, "write")
+    definition = read_definition(request, body, read_service, validate_service)
+    if transforms:
         check_types = request.agent.plugins.check_types()
         definition = await transformed(transforms, definition, "http", check_types)
-    for warning in service_warnings(definition):
-        logger.warning("%s", warning)
     checks = tuple(msgspec.structs.replace(check, token="") for check in definition.checks)
     return msgspec.structs.replace(definition, token=sync_token(request), checks=checks)
 
 
-async def read_definition(
-    request: ApiRequest, read: Callable[..., Definition], validate: Callable[[Definition], None]
+def _name_if_large(body: Any) -> str | None:
+    """Return the name of a service with many checks, so that a denial need not read them."""
+    members = {key.lower(): body[key] for key in body} if isinstance(body, dict) else {}
+    name, checks = members.get("name") or "", members.get("checks")
+    is_large = isinstance(checks, list) and len(checks) > _FEW_CHECKS
+    return name if is_large and isinstance(name, str) else None
+
+
+def read_definition(
+    request: ApiRequest,
+    body: Any,
+    read: Callable[..., Definition],
+    validate: Callable[[Definition], None],
 ) -> Definition:
     """Return the valid definition in the body. Raise `HttpError` or `DefinitionRefused`."""
-    mapping = await read_json(request)
     try:
-        definition = read(mapping, source="http", check_types=request.agent.plugins.check_types())
+        definition = read(body, source="http", check_types=request.agent.plugins.check_types())
     except ConfigError as problem:
         raise UNDECODABLE.error(problem.reason) from None
     validate(definition)

@@ -62,9 +62,6 @@ _UNSENDABLE = rejections(
 #: Error text for an event that gossip rejects. Consul lists errors per segment, even with only one.
 _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n'
 
-#: Gossip rejects events with a much smaller payload, so this limit only protects memory.
-_BODY_BYTES_MAX = 1 << 20
-
 
 @routes.put(
     "/v1/event/fire/",
@@ -85,7 +82,7 @@ async def fire(request: ApiRequest) -> EventObject:
         node_filter=_NODE.of(request),
         service_filter=_SERVICE.of(request),
         tag_filter=_TAG.of(request),
-        payload=await request.body(_BODY_BYTES_MAX),
+        payload=await request.body(),
     )
     try:
         fired = await request.agent.events.fire(event)

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.http.api import ApiRequest, ReadResponse, Routes
-from registry.http.bodies import UNDECODABLE, decode_json, json_body
+from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import Refusal, argument, rejections
 from registry.http.params import DATACENTER, READ, REASON
@@ -96,7 +96,7 @@ def session_view(session: Session) -> SessionObject:
 )
 async def create(request: ApiRequest) -> CreatedObject:
     """Create a session."""
-    body = await request.body()
+    body = await json_bytes(request)
     value = decode_json(body) if body else None  # without a body, all values are defaults
     given = {} if value is None else value
     try:

@@ -44,6 +44,7 @@ from registry.state.kv import KvGet
 from registry.state.pages import Pages
 from registry.state.recent import Changed, ChangedAfter
 from registry.tasks import task_group
+from registry.values import limits
 
 routes = Routes()
 
@@ -66,7 +67,7 @@ CONFIRMED_MS: Final = 15_000
 RETRY_S: Final = 1.0
 #: Most items to read at the same time.
 AT_ONCE: Final = 20
-TOPICS_MAX: Final = 100
+TOPICS_MAX: Final = limits.TOPICS.maximum
 #: Approximate size of the parts in which events are sent.
 PIECE_BYTES: Final = 64 * 1024
 

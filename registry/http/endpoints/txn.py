@@ -11,7 +11,7 @@ from registry.background import Pace, in_background
 from registry.errors import OperationsDenied
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
-from registry.http.bodies import decode_json, json_body
+from registry.http.bodies import decode_json, json_body, validate_shape, wait_if_large
 from registry.http.endpoints.kv import (
     OVER_LIMIT,
     SECRET_REFUSALS,
@@ -190,6 +190,8 @@ async def run(request: ApiRequest) -> ApiResponse:
     limits = request.agent.config.limits
     limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
     body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
+    await wait_if_large(body)
+    validate_shape(body, _UNREADABLE)
     plain = plain_kv_operations(body, limits.kv_max_value_size)
     operations = plain or _operations(request, _decoded(body))
     request.declare(each for operation in operations for each in _subjects(operation))

@@ -22,6 +22,10 @@ PACKETS_MAX: Final = 16
 _ANSWER_BYTES, _PACKET_BYTES = 1000, 100
 
 
+def _text_bytes(text: str) -> int:
+    return len(text) if text.isascii() else 4 * len(text)
+
+
 class KeptAnswer(msgspec.Struct, eq=False, gc=False):
     """One answer. It enters the table before its read, so a change during the read drops it."""
 
@@ -67,7 +71,8 @@ class AnswerTable:
         """Count the size of an answer that has got its response, unless it was dropped before."""
         response, (path, parameters, token, encoding) = kept.response, kept.question
         assert response is not None, "the caller has set it"
-        size = _ANSWER_BYTES + 2 * len(path) + len(parameters) + len(token) + len(encoding or "")
+        texts = path, path, path, token, encoding or ""  # the topics repeat the path
+        size = _ANSWER_BYTES + len(parameters) + sum(map(_text_bytes, texts))
         size += len(response.head) + len(response.body) + sum(map(len, response.pieces or ()))
         if size > self._bytes_max // 4:
             self.drop(kept)

@@ -15,17 +15,21 @@ from __future__ import annotations
 
 import asyncio
 import re
+import threading
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache, lru_cache
+from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from registry.goflags import BOOLEANS
 from registry.state.mesh.settings import SETTINGS
-from registry.state.regexp import PatternError, compile_pattern
+from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
+from registry.throttle import take_turn
+from registry.values import limits
 from registry.values.quote import quote
+from registry.values.sized_cache import SizedCache
 
 if TYPE_CHECKING:
     from lark import Lark, Tree
@@ -33,7 +37,7 @@ if TYPE_CHECKING:
 Predicate = Callable[[Any], bool]
 
 #: Longest expression in characters, and deepest nesting of `not` and parentheses.
-LENGTH_MAX, DEPTH_MAX = 8192, 64
+LENGTH_MAX, DEPTH_MAX = limits.FILTER.maximum, limits.EXPRESSION_NESTING.maximum
 
 _TOO_DEEP = f"nested deeper than {DEPTH_MAX}"
 
@@ -43,7 +47,7 @@ class InvalidFilter(ValueError):
 
 
 class FilterTooLarge(InvalidFilter):
-    """The expression exceeds `LENGTH_MAX` or `DEPTH_MAX`."""
+    """The expression exceeds a limit of `registry.values.limits`."""
 
 
 class ListOf(msgspec.Struct, frozen=True):
@@ -125,7 +129,6 @@ def _validate_size(expression: str) -> None:
             raise FilterTooLarge(_TOO_DEEP)
 
 
-@lru_cache(maxsize=256)
 def _parsed(expression: str) -> Tree[Any]:
     _validate_size(expression)
     from lark.exceptions import LarkError
@@ -156,7 +159,7 @@ def _parser() -> Lark:
     return Lark(grammar, parser="lalr", maybe_placeholders=False)
 
 
-#: One thread, so that concurrent requests create the parser only once.
+#: One thread, so that concurrent requests create the parser only once. It also parses long filters.
 _creator = ThreadPoolExecutor(1, thread_name_prefix="filters")
 
 
@@ -166,32 +169,87 @@ async def prepare_parser() -> None:
         await asyncio.get_running_loop().run_in_executor(_creator, _parser)
 
 
-def compile_expression(expression: str, kind: type, *, strict: bool = False) -> Predicate:
+#: An expression of this length is parsed in a few milliseconds.
+_SHORT_LENGTH = 512
+
+#: The measured memory of a compiled expression, for each of its characters.
+_CHARACTER_BYTES = 200
+
+
+class _Compilation(msgspec.Struct):
+    """The mode of one compilation, and the regular expressions that it has compiled so far."""
+
+    strict: bool
+    patterns: int = 0
+    instructions: int = 0
+
+    def pattern_test(self, text: str) -> Predicate:
+        if limits.count_classes(text) > (most := limits.PATTERN_CLASSES.maximum):
+            raise FilterTooLarge(f"a regular expression has more than {most} Unicode classes")
+        pattern = compile_pattern(text)
+        self.patterns += 1
+        self.instructions += pattern.instructions
+        if self.instructions > (most := limits.FILTER_PATTERNS.maximum):
+            raise FilterTooLarge(f"its regular expressions have more than {most} instructions")
+        return pattern.found_in
+
+
+class _Compiled(threading.local):
+    """The compiled expressions of each thread, by expression, type of the items and mode."""
+
+    def __init__(self) -> None:
+        self.cache = SizedCache[Predicate](32 << 20)
+
+
+_compiled = _Compiled()
+
+
+async def compile_soon(expression: str, kind: type) -> Predicate:
+    """Like `compile_expression`, for a request: it parses a long expression in a thread."""
+    if (test := _compiled.cache.get((expression, kind, False))) is not None:
+        return test
+    _validate_size(expression)
+    await prepare_parser()
+    tree = None
+    if len(expression) > _SHORT_LENGTH:
+        tree = await asyncio.get_running_loop().run_in_executor(_creator, _parsed, expression)
+    await take_turn(len(expression))  # RE2 compiles without releasing the interpreter
+    return compile_expression(expression, kind, tree=tree)
+
+
+def compile_expression(
+    expression: str, kind: type, *, strict: bool = False, tree: Tree[Any] | None = None
+) -> Predicate:
     """Compile an expression to a function of an item of this type, given as plain data.
 
     An empty expression matches every item. With `strict`, `matches` is false for a key that a map
-    lacks. Raises `InvalidFilter`.
+    lacks. `tree` is the expression, if it is parsed already. Raises `InvalidFilter`.
     """
     if not expression:
         return lambda item: True
-    return _compile(_parsed(expression), selectors_of(kind), DEPTH_MAX, strict)
+    if (test := _compiled.cache.get((expression, kind, strict))) is None:
+        work = _Compilation(strict)
+        test = _compile(tree or _parsed(expression), selectors_of(kind), DEPTH_MAX, work)
+        size_bytes = _CHARACTER_BYTES * len(expression) + MEMORY_MAX * work.patterns
+        _compiled.cache.put((expression, kind, strict), test, size_bytes)
+    return test
 
 
-def _compile(tree: Tree[Any], selectors: Selectors, depth: int, strict: bool) -> Predicate:
+def _compile(tree: Tree[Any], selectors: Selectors, depth: int, work: _Compilation) -> Predicate:
     if depth < 0:
         raise FilterTooLarge(_TOO_DEEP)
     kind = str(tree.data)
     if kind in ("or_expression", "and_expression"):
-        parts = [_compile(child, selectors, depth - 1, strict) for child in tree.children]
+        parts = [_compile(child, selectors, depth - 1, work) for child in tree.children]
         decide = any if kind == "or_expression" else all
         return lambda item: decide(part(item) for part in parts)
     if kind == "negation":
-        inner = _compile(tree.children[0], selectors, depth - 1, strict)
+        inner = _compile(tree.children[0], selectors, depth - 1, work)
         return lambda item: not inner(item)
-    return _compile_match(tree, selectors, strict)
+    return _compile_match(tree, selectors, work)
 
 
-def _compile_match(tree: Any, selectors: Selectors, strict: bool) -> Predicate:
+def _compile_match(tree: Any, selectors: Selectors, work: _Compilation) -> Predicate:
     children = reversed(tree.children) if tree.data == "membership" else tree.children
     selector, token, *value = children
     # "x contains v" is the same as "v in x", and errors name the latter.
@@ -202,9 +260,9 @@ def _compile_match(tree: Any, selectors: Selectors, strict: bool) -> Predicate:
     if form not in _FORMS.get(field if isinstance(field, type) else type(field), ()):
         shown = operator.replace("_", " ").title()
         raise InvalidFilter(f'Invalid match operator "{shown}" for selector {_quoted(path)}')
-    test = _test(form, field, _text(value[0]) if value else "", _quoted(path))
+    test = _test(form, field, _text(value[0]) if value else "", _quoted(path), work)
     holds = (lambda found: not test(found)) if negated else test
-    needs_key = operator in ("EQUAL", "IN", "IS_NOT_EMPTY") or (strict and operator == "MATCHES")
+    needs_key = operator in ("EQUAL", "IN", "IS_NOT_EMPTY", "MATCHES" if work.strict else None)
     return _at_path(path, selectors, holds, missing=not needs_key)
 
 
@@ -272,7 +330,9 @@ _FORMS: dict[type, tuple[str, ...]] = {
 }
 
 
-def _test(form: str, field: FilterField, value: str, selector: str) -> Predicate:
+def _test(
+    form: str, field: FilterField, value: str, selector: str, work: _Compilation
+) -> Predicate:
     """Return the test for a field's value. `selector` is already quoted."""
     if form == "IS_EMPTY":
         return lambda found: not found
@@ -280,7 +340,7 @@ def _test(form: str, field: FilterField, value: str, selector: str) -> Predicate
         return lambda found: value in found
     if form == "MATCHES":
         try:
-            return compile_pattern(value).found_in
+            return work.pattern_test(value)
         except PatternError as problem:
             raise InvalidFilter(
                 f"Failed to compile regular expression {quote(value)}: "

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, FilteringRights
 from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.errors import NoLeader, StorageError
+from registry.errors import NoLeader, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.access.filtering import filtered
 from registry.server.reading.kept_lists import KeptLists
@@ -36,6 +36,7 @@ from registry.state.search import KvSearch
 from registry.state.subjects import subject_index
 from registry.state.topics import Waiter
 from registry.tasks import is_set_within
+from registry.values import limits
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Clearance, Gate
@@ -96,6 +97,7 @@ class Reads:
         """
         if not options.min_index:
             return await self._answer(query, options, token)
+        await self._validate_waiting(query, options, token)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_ms / 1000
         generation = self._machine.generation
@@ -125,6 +127,15 @@ class Reads:
                         await self._sleep(access, query, token, waiter, deadline)
                 finally:
                     self.blocking -= 1
+
+    async def _validate_waiting(self, query: Query, options: ReadOptions, token: str) -> None:
+        """Raise `TooLarge` for a large query, or one that waits for what no write can create."""
+        limits.BLOCKING_READ.validate(len(encode_query(query)))
+        try:
+            limits.validate_sizes(query)
+        except TooLarge:
+            if not (await self._answer(query, options, token)).value:
+                raise  # otherwise an earlier version has stored that name
 
     async def _sleep(
         self, access: Gate, query: Query, token: str, data: Waiter, deadline: float

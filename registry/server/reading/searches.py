@@ -27,8 +27,9 @@ KEPT_S: Final = 60.0
 #: How many parts are searched between two looks at the clock. Each part takes 10 to 50 µs.
 _PARTS_PER_LOOK: Final = 8
 
-#: If more keys than this have changed, the whole text is dropped.
+#: If more keys than this have changed, or longer ones together, the whole text is dropped.
 CHANGES_MAX: Final = 10_000
+CHANGED_BYTES_MAX: Final = 4 << 20
 
 #: The text parts, and the number of the last batch of changes that they include.
 _Known = tuple[int, Parts]
@@ -46,7 +47,7 @@ class Searches:
         #: The batch that last changed each key or tree. Contains all changes after the batch
         #: `_since`. None: no text is kept.
         self._changes: dict[Topic, int] | None = None
-        self._since = 0
+        self._since = self._changed_bytes = 0
         machine.topics.listen(self._record_changes)
 
     async def find(self, query: KvSearch, rights: Rights = ALL_RIGHTS) -> tuple[int, SearchHits]:
@@ -97,12 +98,14 @@ class Searches:
             return
         for topic in topics:
             if topic[0] in KEY_KINDS:
+                self._changed_bytes += 0 if topic in self._changes else len(topic[1])
                 self._changes[topic] = self._batches
-        if ALL in topics or len(self._changes) > CHANGES_MAX:
+        is_full = len(self._changes) > CHANGES_MAX or self._changed_bytes > CHANGED_BYTES_MAX
+        if ALL in topics or is_full:
             self._remember_changes()
 
     def _remember_changes(self) -> None:
-        self._changes, self._since = {}, self._batches
+        self._changes, self._since, self._changed_bytes = {}, self._batches, 0
 
     def _restart_expiry(self) -> None:
         if self._expiry is not None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sized
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import msgpack  # type: ignore[import-untyped]
 import msgspec
 
 from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
@@ -20,12 +21,45 @@ from registry.state.machine import decode_command, decode_query
 from registry.state.pages import Pages, joined
 from registry.state.results import encode_envelope, encode_result
 from registry.tasks import shielded
+from registry.throttle import take_turn
+from registry.values import limits
 
 if TYPE_CHECKING:
     from registry.server.server import Server
 
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4
+
+#: A shorter message is decoded in about a millisecond, whatever it contains.
+_SMALL_BYTES = 4096
+
+
+async def _validate_content(message: bytes) -> None:
+    """Wait for a large message's turn. Raise `TooLarge` if it has too many values to decode."""
+    if len(message) <= _SMALL_BYTES:
+        return
+    await take_turn(len(message))
+    total = 0
+
+    def count(container: Sized) -> None:
+        nonlocal total
+        total += len(container) or 1
+        limits.CALL_VALUES.validate(total)
+
+    most = limits.CALL_VALUES.maximum
+    try:
+        msgpack.unpackb(
+            message,
+            raw=True,
+            list_hook=count,
+            object_pairs_hook=count,
+            max_array_len=most,
+            max_map_len=most,
+        )
+    except ValueError as error:
+        if "exceeds max" in str(error):
+            raise limits.CALL_VALUES.error() from None
+        raise RemoteProtocolError("the call is not valid MessagePack") from error
 
 
 class _OpenDump:
@@ -82,6 +116,7 @@ class ServerCalls:
     async def _answer(
         self, kind: type[calls.Call[Any]], caller: Caller, body: bytes, token: str = ""
     ) -> bytes:
+        await _validate_content(body)
         call = kind.from_body(body)
         validate_caller(caller, call, self._server.network.rpc.security.rules)
         return calls.encode_answer(await self._server.ask(call, token))
@@ -90,6 +125,8 @@ class ServerCalls:
         call = calls.decode(body, calls.WriteCall)
         if call.hop:
             caller.validate_server()
+        else:
+            await _validate_content(call.command)
         try:
             command = decode_command(call.command)
         except Corrupt as problem:
@@ -102,6 +139,8 @@ class ServerCalls:
         call = calls.decode(body, calls.ReadCall)
         if call.hop:
             caller.validate_server()
+        else:
+            await _validate_content(call.query)
         try:
             query = decode_query(call.query)
         except Corrupt as problem:

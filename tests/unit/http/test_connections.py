@@ -19,7 +19,6 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import (
-    HEADER_BYTES_MAX,
     PIPELINED_MAX,
     STARTS_PER_TURN,
     ConnectionLimit,
@@ -30,6 +29,7 @@ from registry.http.server import HttpServer
 from registry.testing import storage
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
+from registry.values.limits import HEAD, URL
 from support.wire import connect, until
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -156,7 +156,7 @@ async def test_trailers_are_no_headers_and_have_a_limit(server: HttpServer) -> N
     chunked = PUT + b"Transfer-Encoding: chunked\r\n\r\n0\r\n"
     async with connect(server.port) as wire:
         assert (await wire.request(chunked + b"Accept-Encoding: gzip\r\n\r\n")).body == b"true"
-        assert (await wire.request(chunked + b"a: " + b"b" * 2 * HEADER_BYTES_MAX)).status == 431
+        assert (await wire.request(chunked + b"a: " + b"b" * 2 * HEAD.maximum)).status == 431
 
 
 async def test_an_early_response_reaches_a_client_that_still_sends(server: HttpServer) -> None:
@@ -672,5 +672,5 @@ async def test_https_without_a_key_is_rejected(certificate: Path) -> None:
 
 
 def test_engines_are_tested_with_the_longest_key_and_value() -> None:
-    assert storage.KEY_BYTES_MAX == HEADER_BYTES_MAX
+    assert URL.maximum < storage.KEY_BYTES_MAX  # earlier versions accepted longer keys
     assert LimitsConfig().kv_max_value_size == storage.VALUE_BYTES_MAX

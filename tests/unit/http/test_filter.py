@@ -11,11 +11,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from registry.http.api import HttpError
-from registry.http.filter import TOO_LARGE, compile_filter
+from registry.http.filter import TOO_LARGE
 from registry.http.shapes.catalog_views import InstanceView, NodeServiceView, ServiceNodeView
 from registry.server.reading import filters
 from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
 from support.campaign import assert_in_time
+from support.filters import compile_filter
 
 PREFIX = "Failed to create boolean expression evaluator: "
 

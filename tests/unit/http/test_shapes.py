@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 from registry.http.api import HttpError
-from registry.http.filter import compile_filter
 from registry.http.shapes import catalog_views
 from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, record
 from registry.http.shapes.views import View, derived_from
 from registry.values import catalog
 from registry.values.bounds import Unsigned
+from support.filters import compile_filter
 
 
 class Port(msgspec.Struct):

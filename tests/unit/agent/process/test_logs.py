@@ -15,6 +15,7 @@ from registry.agent.process import logs
 from registry.config import log_levels
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
+from registry.values.limits import MESSAGE
 
 
 @pytest.fixture(autouse=True)
@@ -48,6 +49,18 @@ def test_text_lines(name: str, level: int, expected: str) -> None:
     line = logs.TextFormatter().format(record("Synced: service=%s", "web", name=name, level=level))  # type: ignore[arg-type]
     stamp = r"    \d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}(Z|[+-]\d\d:\d\d) "
     assert re.match(stamp + re.escape(expected), line)
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+@pytest.mark.parametrize(
+    "sent",
+    ["x" * 900_000, "a\r\n    [INFO]  forged", "\x1b[2J\x9b\u2028\0" * 9000, "a=" * 500 + '"'],
+    ids=["long", "line break", "control characters", "fields that a pattern could try forever"],
+)
+def test_a_caller_s_text_is_one_short_line(sent: str, as_json: bool) -> None:
+    line = logs.formatter(as_json=as_json).format(record("Synced: service=%s", sent))  # type: ignore[arg-type]
+    assert line.isprintable()
+    assert len(line) < (6 if as_json else 1) * MESSAGE.maximum + 200  # an escape has 6 characters
 
 
 def test_json_lines_split_the_fields() -> None:

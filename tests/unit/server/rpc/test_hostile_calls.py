@@ -11,14 +11,18 @@ import msgspec
 import pytest
 from hypothesis import strategies as st
 
-from registry.errors import RegistryError
+from registry.errors import RegistryError, TooLarge
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.server.rpc import calls
 from registry.state.base import ReadOptions
+from registry.state.catalog.commands import Register
+from registry.state.catalog.health import ServiceHealth
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import COMMANDS, QUERIES
+from registry.values import limits
+from registry.values.catalog import Check
 from support.extremes import drawn, extreme
 from support.servers import LocalServer, cluster_of
 
@@ -71,3 +75,27 @@ async def test_a_server_survives_all_calls(caplog: pytest.LogCaptureFixture) -> 
         assert await value_of(server) == b"still here"
         running.cancel()
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+async def test_the_limits_hold_for_the_calls_of_agents() -> None:
+    name, waits = "n" * (limits.NAME.maximum + 1), ReadOptions(min_index=1 << 40, wait_ms=1)
+    checks = (Check(),) * (limits.LIST.maximum + 1)
+    tags = ("t" * 1000,) * 100
+    refused: list[tuple[calls.Call[Any], str]] = [
+        (calls.CommandCall(command=KvSet(key=name.encode() * 16, value=b"")), "key"),
+        (calls.CommandCall(command=Register(node=name, address="a")), "name or id in node"),
+        (calls.CommandCall(command=Register(node="n", checks=checks)), "list or map in checks"),
+        (calls.CommandCall(command=Register(node="n", checks=checks * 40)), "content of a call"),
+        (calls.CommandCall(command=Register(node="n", checks=checks * 70)), "content of a call"),
+        (calls.QueryCall(query=ServiceHealth(name=name), options=waits), "name or id in name"),
+        (calls.QueryCall(query=ServiceHealth(name="a", tags=tags), options=waits), "blocking read"),
+    ]
+    async with cluster_of(1) as cluster, asyncio.TaskGroup() as group:
+        server = await cluster.leader()
+        pool = Pool(Hello("dc1", "stranger"))
+        running = group.create_task(pool.run())
+        await asyncio.sleep(0)
+        for call, subject in refused:
+            with pytest.raises(TooLarge, match=f"^Too large: {subject};"):
+                await call.send(await pool.connect(server.address))
+        running.cancel()

@@ -1,0 +1,39 @@
+"""Applies `registry.values.limits` to the commands of callers, before they are proposed.
+
+A server's own duties are not limited, and neither is `apply`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.state.acl.replicas import DropReplicas, StoreReplicas
+from registry.state.base import Command
+from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.catalog.orders import EndOrders, ReportSources
+from registry.state.kv import KvDelete, KvDeleteCas, KvDeleteTree, KvSet
+from registry.state.locks import KvUnlock
+from registry.state.mesh.entries import DeleteConfigEntry
+from registry.state.txn import Txn
+from registry.values.limits import KEY, validate_copied_tags, validate_sizes
+
+#: These only name what is stored, which an earlier version may have accepted with any size.
+_ABOUT_STORED: Final = frozenset(
+    {KvDelete, KvDeleteCas, KvDeleteTree, KvUnlock, Deregister, DeleteConfigEntry}
+    | {GiveOrder, EndOrders, ReportSources, StoreReplicas, DropReplicas}
+)
+
+#: The verbs of a transaction that can store a new name.
+_STORING_VERBS: Final = frozenset(("set", "cas", "lock"))
+
+
+def validate_command(command: Command) -> None:
+    """Raise `TooLarge` if the command would store a name, key or list above its limit."""
+    if type(command) is KvSet:  # the most frequent command
+        KEY.validate(len(command.key))
+    elif type(command) is Txn:
+        validate_sizes([each for each in command.operations if each.verb in _STORING_VERBS])
+    elif type(command) not in _ABOUT_STORED:
+        validate_sizes(command)
+        if type(command) is Register and command.service is not None:
+            validate_copied_tags(command.service.tags, len(command.checks))

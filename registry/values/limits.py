@@ -1,0 +1,161 @@
+"""The limits for the sizes of requests, and of what an agent repeats from them.
+
+This is the only table of such limits; compatibility.md, section 9, lists the same rows. A size is
+validated before the work that grows with it: bytes before they are read, the shape of JSON before
+it is decoded, names and lists before a record is stored.
+
+Applying a command never depends on a limit, and neither does reading or deleting what is stored.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from registry.errors import TooLarge
+
+
+class Limit(NamedTuple):
+    """The largest size of a `subject`."""
+
+    subject: str
+    maximum: int
+    unit: str
+
+    def error(self, where: str = "") -> TooLarge:
+        """Return the error for a size above the maximum. `where` names a field."""
+        subject = f"{self.subject} in {where[:64]}" if where else self.subject
+        return TooLarge(f"Too large: {subject}; use at most {self.maximum} {self.unit}")
+
+    def validate(self, size: int, where: str = "") -> None:
+        """Raise `TooLarge` if the size is above the maximum."""
+        if size > self.maximum:
+            raise self.error(where)
+
+
+# HTTP. The URL has room for a key in which each byte is escaped.
+URL: Final = Limit("URL", 64 << 10, "bytes")
+PARAMETERS: Final = Limit("query string", 1024, "parameters")
+HEAD: Final = Limit("request head", 128 << 10, "bytes")
+HEADERS: Final = Limit("list of headers", 1000, "headers")
+BODY: Final = Limit("request body", 1 << 20, "bytes")
+JSON_VALUES: Final = Limit("JSON body", 32_768, "values")
+NESTING: Final = Limit("nesting", 128, "levels")
+
+# Other ways in. A call has the values of a JSON body, and those that the agent adds.
+CALL: Final = Limit("call to a server", 2 << 20, "bytes")
+CALL_VALUES: Final = Limit("content of a call", 65_536, "values")
+BLOCKING_READ: Final = Limit("blocking read", 64 << 10, "bytes")
+DNS_QUERY: Final = Limit("DNS query", 4096, "bytes")
+
+# Records. The default id and name of a check contain those of its service.
+NAME: Final = Limit("name or id", 1024, "bytes")
+CHECK_NAME: Final = Limit("name or id of a check", 2048, "bytes")
+KEY: Final = Limit("key", 16 << 10, "bytes")
+DEFINITION: Final = Limit("definition of a service or check", 1 << 20, "bytes")
+LIST: Final = Limit("list or map", 1024, "items")
+#: The catalog stores a copy of a service's tags in each of its checks.
+COPIED_TAGS: Final = Limit("tags of a service times its checks", 4 << 20, "bytes")
+TRANSACTION: Final = Limit("transaction", 64, "operations")
+TOPICS: Final = Limit("stream", 100, "topics")
+
+# Languages
+FILTER: Final = Limit("filter", 8192, "characters")
+EXPRESSION_NESTING: Final = Limit("nesting of a filter or of HCL", 64, "levels")
+PATTERN: Final = Limit("regular expression", 4096, "characters")
+PATTERN_CLASSES: Final = Limit("regular expression", 32, "Unicode classes")
+FILTER_PATTERNS: Final = Limit("regular expressions of a filter", 50_000, "RE2 instructions")
+RULES: Final = Limit("ACL rules", 128 << 10, "characters")
+
+# Output. Longer texts are shortened.
+QUOTED: Final = Limit("value in a log line or audit entry", 2048, "characters")
+MESSAGE: Final = Limit("log message or error text", 8192, "characters")
+
+LIMITS: Final = tuple(each for each in tuple(globals().values()) if isinstance(each, Limit))
+
+#: The fields of records, commands and queries that hold a name, and those that hold a key.
+_NAME_FIELDS: Final = frozenset(
+    {"id", "name", "node", "service", "service_id", "service_name", "check_id", "session"}
+    | {"address", "datacenter", "gateway", "kind", "near", "status"}
+)
+_KEY_FIELDS: Final = frozenset(("key", "prefix"))
+
+_COLLECTIONS: Final = (dict, list, tuple)
+
+_CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+
+
+def validate_sizes(value: Any, where: str = "", levels: int = NESTING.maximum) -> int:
+    """Raise `TooLarge` for a name, key, list or nesting above its limit. Return all texts' length.
+
+    The value is a struct or plain data. The class of a struct may set another `name_limit`.
+    """
+    length = 0
+    if isinstance(value, msgspec.Struct):
+        for field in value.__struct_fields__:
+            if not (part := getattr(value, field)):
+                continue
+            if not isinstance(part, str | bytes):
+                length += validate_sizes(part, field, levels)
+                continue
+            length += len(part)
+            if field in _NAME_FIELDS:
+                getattr(value, "name_limit", NAME).validate(_bytes_of(part), field)
+            elif field in _KEY_FIELDS:
+                KEY.validate(_bytes_of(part))
+            elif field == "regexp":
+                PATTERN_CLASSES.validate(count_classes(str(part)))
+    elif isinstance(value, _COLLECTIONS):
+        if not levels:
+            raise NESTING.error(where)
+        LIST.validate(len(value), where)
+        for name, part in value.items() if isinstance(value, dict) else enumerate(value):
+            if isinstance(part, str):
+                length += len(part)
+            elif part:
+                length += validate_sizes(part, name if isinstance(name, str) else where, levels - 1)
+    return length
+
+
+def validate_copied_tags(tags: Collection[str] | None, check_count: int) -> None:
+    """Raise `TooLarge` if this many checks of a service with these tags exceed `COPIED_TAGS`."""
+    if tags and check_count:
+        COPIED_TAGS.validate(check_count * (len(tags) + sum(map(_bytes_of, tags))))
+
+
+def count_classes(pattern: str) -> int:
+    """Return the number of Unicode classes. RE2 expands each one before it checks any size."""
+    return pattern.count(r"\p") + pattern.count(r"\P")
+
+
+def _bytes_of(text: str | bytes) -> int:
+    is_counted = isinstance(text, bytes) or text.isascii()
+    return len(text if is_counted else str(text).encode("utf-8", "replace"))
+
+
+def shortened(text: str, limit: Limit = QUOTED) -> str:
+    """Return the text within the limit. Both ends stay: an error often ends with its reason."""
+    if len(text) <= limit.maximum:
+        return text
+    gap = f"…({len(text)} characters)…"
+    end = limit.maximum // 8
+    return text[: limit.maximum - len(gap) - end] + gap + text[-end:]
+
+
+def printable(text: str, limit: Limit = QUOTED, *, keep: str = "") -> str:
+    """Return the shortened text, with escapes for all control characters but those in `keep`."""
+
+    def escape(found: re.Match[str]) -> str:
+        return found[0] if found[0] in keep else found[0].encode("unicode_escape").decode()
+
+    if len(text) > limit.maximum:
+        text = shortened(text, limit)
+    return text if text.isprintable() else shortened(_CONTROL.sub(escape, text), limit)
+
+
+def escaped_json(line: str) -> str:
+    """Return a line of JSON with escapes also for the control characters that JSON allows."""
+    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", line)
