@@ -251,8 +251,14 @@ class NewerFormat(StorageError):
     """The data directory was written by a newer version of this program."""
 
 
+#: A mistake may quote a request, and escaping takes a microsecond for each character.
+_LINE_CHARACTERS_MAX = 8192
+
+
 def _one_line(text: str) -> str:
     """`text` with control characters escaped, so that user input cannot break the line."""
+    if len(text) > _LINE_CHARACTERS_MAX:
+        text = f"{text[:_LINE_CHARACTERS_MAX]}…"
     if text.isprintable():
         return text
     return "".join(

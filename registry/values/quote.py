@@ -22,9 +22,7 @@ def quote(text: str | bytes) -> str:
     """The text in double quotes. Escapes unprintable characters and bytes that are not UTF-8."""
     if isinstance(text, bytes):
         text = text.decode("utf-8", "surrogateescape")
-    if text.isprintable():
-        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
-    return '"' + "".join(map(_escaped, text)) + '"'
+    return '"' + text.translate({ord(char): _escaped(char) for char in set(text)}) + '"'
 
 
 def listed(reasons: Sequence[str]) -> str:

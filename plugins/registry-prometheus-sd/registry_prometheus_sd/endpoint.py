@@ -82,6 +82,10 @@ class Endpoint:
             raise HttpError(503, "prometheus-sd: the agent is starting")
         search = _Search(self._context, request)
         names = sorted(set(request.query.get_all("service"))) or await search.services()
+        if len(names) > CONCURRENT_MAX and "service" in request.query:
+            # Each name costs a request, so leave out those that a caller has made up.
+            known = {name.lower() for name in await search.services()}
+            names = [name for name in names if name.lower() in known]
         try:
             async with asyncio.TaskGroup() as group:
                 found = [group.create_task(self._groups(search, name)) for name in names if name]

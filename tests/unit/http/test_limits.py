@@ -15,7 +15,7 @@ import pytest
 
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import DefinitionRefused, validate_service
-from registry.errors import TooLarge
+from registry.errors import ConfigError, TooLarge
 from registry.http.api import HttpError
 from registry.http.bodies import decode_json
 from registry.http.endpoints import agent_services
@@ -199,6 +199,12 @@ async def test_cached_reads_keep_no_names(agent: InProcessAgent) -> None:
     finally:
         tracemalloc.stop()
     assert sum(each.size for each in kept.traces) < 60_000
+
+
+def test_a_mistake_in_a_definition_is_cut_before_it_is_escaped() -> None:
+    with pytest.raises(ConfigError) as caught:
+        read_service({"\x7f" * 1_000_000: 0}, source="http")
+    assert len(str(caught.value)) < 5 * limits.MESSAGE.maximum
 
 
 async def test_errors_repeat_little(
