@@ -165,7 +165,7 @@ class RequestPipeline:
         config = agent.config
         self.agent = agent
         self._has_acl = config.acl.enabled
-        self._pretty_always = config.dev_mode
+        self._pretty_by_default = config.dev_mode
         self._filter_unprintable = not config.disable_http_unprintable_char_filter
         blocked = config.http_config.block_endpoints
         self._blocked = {*blocked, *map(unquote, blocked)}  # operators also copy escaped paths
@@ -256,14 +256,19 @@ class RequestPipeline:
             return False
         return method == "PUT" and path.startswith(_NEW_NAMES)
 
+    def _is_pretty(self, request: ApiRequest) -> bool:
+        return PRETTY.of(request) if PRETTY.name in request.query.names else self._pretty_by_default
+
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
-        pretty = self._pretty_always or PRETTY.of(request)
-        await format_body(response, pretty, request.headers.get("accept-encoding"))
+        await format_body(
+            response, self._is_pretty(request), request.headers.get("accept-encoding")
+        )
         self._with_head(response)
 
     def _finish_short(self, request: ApiRequest, response: ApiResponse) -> None:
-        pretty = self._pretty_always or PRETTY.of(request)
-        format_short_body(response, pretty, request.headers.get("accept-encoding"))
+        format_short_body(
+            response, self._is_pretty(request), request.headers.get("accept-encoding")
+        )
         self._with_head(response)
 
     def _with_head(self, response: ApiResponse) -> ApiResponse:
@@ -273,10 +278,8 @@ class RequestPipeline:
         if self._extra_headers:
             given = {name.lower() for name, _ in headers}
             headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
-        if response.status in (
-            204,
-            304,
-        ):  # a client would take a plugin's body for the next response
+        # A client would take a plugin's body for the next response.
+        if response.status in (204, 304):
             response.body, response.pieces, response.stream = b"", None, None
         response.head = encode_head(response)
         return response

@@ -10,11 +10,10 @@ import msgspec
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
-from registry.http.operations import OPEN, Answer, Parameter
+from registry.http.operations import OPEN, Answer, Parameter, Refusal
 from registry.http.params import DATACENTER, READ
 from registry.http.reads import ask, read_response
 from registry.http.shapes.views import View
-from registry.http.targets import validate_datacenter
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
 from registry.state.catalog.flapping import FlappingChecks
@@ -191,7 +190,10 @@ async def overview(request: ApiRequest) -> OverviewObject:
     return OverviewObject(list(map(FlappingObject.of, found.value)), pending)
 
 
-@routes.get("/v1/internal/ui/certificates", DATACENTER)
+_OTHER_DATACENTER = Refusal(400, "Bad request: ask an agent of that datacenter")
+
+
+@routes.get("/v1/internal/ui/certificates", _OTHER_DATACENTER)
 async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     """List the certificates that have expired or expire soon, the earliest first.
 
@@ -199,9 +201,8 @@ async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     since 1970.
     """
     agent = request.agent
-    validate_datacenter(request)
-    if agent.datacenter != agent.config.datacenter:
-        return []
+    if request.query.get("dc") not in (None, "", agent.config.datacenter):
+        raise _OTHER_DATACENTER.error()
     rights, found = await agent.rights(), announced_expiries(agent.membership.members())
     shown = [each for each in found if rights.allows("node", each.node, "read")]
     return list(map(ExpiryObject.of, shown[:EXPIRIES_MAX]))

@@ -106,8 +106,14 @@ async def test_established_connections_are_taken_from_the_largest_network(
 
 
 async def test_accept_pauses_while_the_process_has_no_files(
-    server: HttpServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    clients: Clients,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
+    server = await started(clients, tmp_path, ListenAddress("127.0.0.1", 0, tls=True))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     failed_at_s: list[float] = []
     accept, loop = socket.socket.accept, asyncio.get_running_loop()
 
@@ -118,8 +124,8 @@ async def test_accept_pauses_while_the_process_has_no_files(
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(socket.socket, "accept", fail_thrice)
-    async with connect(server.port) as wire:
-        assert (await wire.request(GET)).status == 404
+    wire = await clients.open(server.port, ssl=context)
+    assert (await wire.request(GET)).status == 404
     assert failed_at_s[2] - failed_at_s[0] > listener.RETRY_S
     assert caplog.text.count("cannot accept connections") == 1
 
@@ -161,9 +167,9 @@ async def test_slow_readers_share_a_memory_limit(
         return ApiResponse(200, body if is_shared else bytes(400_000))
 
     server.request_pipeline.install(Router([routes]))
-    (server._servers[0]._socket if tls else server._servers[0].sockets[0]).setsockopt(
-        socket.SOL_SOCKET, socket.SO_SNDBUF, 4096
-    )
+    (port,) = server._servers
+    sock = port._socket if isinstance(port, listener.Listener) else port.sockets[0]
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     fast = await clients.open(server.port, ssl=context if tls else None)

@@ -30,7 +30,7 @@ from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvReap, KvSet
 from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
 from registry.testing.serving import make_facade, serving
-from support.guarded import guarded_agent, rules
+from support.guarded import ROOT, Guarded, guarded_agent, rules
 from support.leaks.cluster import new_key, write_keys
 from support.random_commands import RandomCommands
 from support.seeds import seed_from
@@ -236,14 +236,21 @@ async def test_a_repeated_write_needs_its_right_and_obeys_the_limit() -> None:
 
 
 async def test_a_model_does_not_open_other_keys() -> None:
-    for blocked, status in (([], 200), (["/v1/kv/app/b"], 403)):
-        async with guarded_agent(http_config={"block_endpoints": blocked}) as api:
-            keys = ("app/a", "app/a", "app/b", "other")
-            sets = [{"KV": {"Verb": "set", "Key": key}} for key in keys]
-            await api.ok("PUT txn", body=sets)
-            token = await api.token(key="app/:read")
-            found = [(await api.send(f"GET kv/{key}", token)).status_code for key in keys]
-            assert found == [200, 200, status, 403]
+    keys = ("app/a", "app/a", "app/b", "other")
+
+    async def statuses(api: Guarded) -> list[int]:
+        token = await api.token(key="app/:read")
+        return [(await api.send(f"GET kv/{key}", token)).status_code for key in keys]
+
+    async with guarded_agent() as api:
+        await api.ok("PUT txn", body=[{"KV": {"Verb": "set", "Key": key}} for key in keys])
+        saved = (await api.send("GET snapshot")).content
+        assert await statuses(api) == [200, 200, 200, 403]
+    async with guarded_agent(http_config={"block_endpoints": ["/v1/kv/app/b"]}) as api:
+        # A blocked key cannot be written either.
+        restored = await api.agent.http.put("/v1/snapshot", content=saved, params={"token": ROOT})
+        assert restored.status_code == 200
+        assert await statuses(api) == [200, 200, 403, 403]
 
 
 async def test_a_request_stays_behind_one_that_waits_for_its_round(single: Server) -> None:

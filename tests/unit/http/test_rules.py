@@ -347,6 +347,7 @@ class UnknownDatacenters(NoDatacenters):
 QUERIES = {
     "/v1/internal/ui/origins": "node=x",
     "/v1/kv/": "keys",
+    "/v1/operator/ok-to-stop": "node=x",
     "/v1/stream": "topic=services",
 }
 

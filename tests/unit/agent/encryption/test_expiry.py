@@ -20,6 +20,7 @@ from registry.testing.in_process import InProcessAgent
 from registry.values.certificate_expiry import DAY_S, announced_expiries
 from registry.values.members import MemberStatus
 from support.authorities import VERIFY, FileAuthority
+from support.local_agent import running
 from support.manual_clock import ManualClock
 from support.pool import client_member
 from support.secure_agents import member, until
@@ -68,24 +69,21 @@ async def test_the_warning_begins_30_days_before_the_end_and_is_repeated(
     keys = FileAuthority(tmp_path, days=900).issue(minutes=40 * DAY_MINUTES) | {"node_name": "a"}
     clock, announced = ManualClock(wall=time.time()), list[Mapping[str, str]]()
     config = overlaid(AgentConfig(), keys)
-    running = asyncio.create_task(
-        ExpiryWarnings(lambda: config, announced.append, Metrics(), clock).run()
-    )
-    await until(clock.pending)
-    await clock.advance(9.9 * DAY_S)
-    assert (caplog.messages, announced) == ([], [])
-    await clock.advance(2 * DAY_S)
-    assert [text.split(",")[0] for text in caplog.messages] == [
-        "The certificate of a expires in 30 days",
-        "The certificate of a expires in 29 days",
-    ]
-    await clock.advance(28.1 * DAY_S + 1)
-    assert caplog.records[-1].levelname == "ERROR"
-    assert "The certificate of a has expired on " in caplog.messages[-1]
-    assert caplog.messages[-1].endswith(f"`registry reload`: file={keys['cert_file']}")
-    assert len(caplog.messages) < 50
-    assert [list(tags) for tags in announced] == [["cert_expires"]]
-    running.cancel()
+    async with running(ExpiryWarnings(lambda: config, announced.append, Metrics(), clock)):
+        await until(clock.pending)
+        await clock.advance(9.9 * DAY_S)
+        assert (caplog.messages, announced) == ([], [])
+        await clock.advance(2 * DAY_S)
+        assert [text.split(",")[0] for text in caplog.messages] == [
+            "The certificate of a expires in 30 days",
+            "The certificate of a expires in 29 days",
+        ]
+        await clock.advance(28.1 * DAY_S + 1)
+        assert caplog.records[-1].levelname == "ERROR"
+        assert "The certificate of a has expired on " in caplog.messages[-1]
+        assert caplog.messages[-1].endswith(f"`registry reload`: file={keys['cert_file']}")
+        assert len(caplog.messages) < 50
+        assert [list(tags) for tags in announced] == [["cert_expires"]]
 
 
 def test_invalid_tags_and_dead_members_announce_nothing() -> None:
