@@ -52,6 +52,27 @@
       2: *missing
       3: *missing
 
+- what: A list that ACLs have filtered has the header `X-Consul-Results-Filtered-By-ACLs`
+  why: Today's Consul has it; a short list must not look complete
+  cases:
+    ec-nodes:
+      5:
+        expect:
+          status: 200
+          headers:
+            X-Consul-Index: <index>
+            X-Consul-Results-Filtered-By-ACLs: 'true'
+            Content-Type: application/json
+          json:
+          - ID: ''
+            Node: ${p}-n
+            Address: 10.0.0.1
+            Datacenter: ${dc}
+            TaggedAddresses: null
+            Meta: null
+            CreateIndex: <index:1>
+            ModifyIndex: <index:1>
+
 - what: Commands warn when ACLs have filtered a list
   why: A short list must not look complete
   cases:

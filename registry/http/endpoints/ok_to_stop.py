@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TypedDict
 
-from registry.errors import Unavailable
+from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import Answer, Parameter, Refusal
 from registry.http.params import DATACENTER
@@ -54,6 +54,8 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     members = agent.membership.members() if is_local else []
     try:
         report = await agent.backend.ask(AutopilotCall(with_readiness=True))
+    except NoPath:
+        raise
     except Unavailable as error:
         verdict = Verdict(False, (f"The cluster accepts no writes now: {error}",))
         try:
