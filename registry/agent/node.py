@@ -339,7 +339,7 @@ class AgentNode:
                     await lifecycle.stop()
                 for task in (*joins, warning):
                     task.cancel()  # a join or new tags would revoke the leave
-                await self._stop_gracefully(role, pools)
+                await self._stop_gracefully(role, pools, sync)
                 self._left.set()
                 for face in faces:
                     await face.drain()
@@ -373,7 +373,7 @@ class AgentNode:
         sinks = self.plugins.change_sinks()
         return self.config.acl.enabled or any(sink.wants_origin for sink in sinks)
 
-    async def _stop_gracefully(self, role: AgentRole, pools: Pools) -> None:
+    async def _stop_gracefully(self, role: AgentRole, pools: Pools, sync: AntiEntropy) -> None:
         """Transfer leadership and, if requested, leave the cluster.
 
         If this times out, the other members detect the missing agent themselves.
@@ -382,6 +382,7 @@ class AgentNode:
             async with asyncio.timeout(LEAVE_S_MAX):
                 await role.stop(leave=self._leaving)
                 if self._leaving:
+                    await sync.stop()
                     await pools.leave()
             if self._leaving:
                 await role.finish_leave()

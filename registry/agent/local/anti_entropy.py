@@ -24,7 +24,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -69,6 +69,10 @@ UNSCALED_NODES = 128
 #: Limit of concurrent writes: enough to share the servers' group commits, few enough not to crowd
 #: out other writers when an agent with thousands of services starts.
 WRITES_AT_ONCE = 16
+#: How long `stop` waits for the writes in flight before it cancels them.
+STOP_WAIT_S = 2.0
+
+STOPPED = "the agent is leaving the cluster"
 
 
 def scale_factor(nodes: int) -> int:
@@ -110,6 +114,8 @@ class AntiEntropy:
         self._orders = orders
         self._clock, self._chance, self._wakeup = local.clock, local.chance, local.sync_wanted
         self._syncing = asyncio.Lock()
+        self._is_stopped = False
+        self._in_flight: set[asyncio.Timeout] = set()
         self._synced_version = -1  # of the local state, when the last successful sync began
         self._node_in_sync = False
         self._full_began = -math.inf
@@ -127,8 +133,18 @@ class AntiEntropy:
         """Call this after the start of the local state, and before gossip runs."""
         self._set_outdated(self._local.has_lost_states)
 
+    async def stop(self, wait_s: float = STOP_WAIT_S) -> None:
+        """Stop writing. Call this before a leave: a later write would register the node again."""
+        self._is_stopped = True
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s), self._syncing:
+                return
+        for write in self._in_flight:
+            write.reschedule(0)
+
     def _set_outdated(self, is_outdated: bool) -> None:
-        if is_outdated != self._is_outdated:
+        # A new gossip tag would revoke a leave.
+        if is_outdated != self._is_outdated and not self._is_stopped:
             self._is_outdated = is_outdated
             self._announce(is_outdated)
         if not is_outdated:
@@ -233,6 +249,8 @@ class AntiEntropy:
         client removed the service of a check. The next full sync therefore runs at once.
         """
         async with self._syncing:
+            if self._is_stopped:
+                return
             try:
                 if version is None or version > self._synced_version:
                     await self._write_marked()
@@ -243,6 +261,8 @@ class AntiEntropy:
     async def sync_full(self) -> None:
         """Compare with the catalog, then write the differences. Raises `RegistryError`."""
         async with self._syncing:
+            if self._is_stopped:
+                return
             longer_s = min(2 * self._after_denial_s, AFTER_DENIAL_S_MAX)
             self._after_denial_s = longer_s if self._denied else AFTER_DENIAL_S
             self._denied.clear()
@@ -426,7 +446,18 @@ class AntiEntropy:
         backend = self._backend
         if token is not None and self._local.config.acl.enabled:
             backend = backend.acting_as(token)
-        result: Any = await backend.write(command)
+        if self._is_stopped:
+            raise Unavailable(STOPPED)
+        try:
+            async with asyncio.timeout(None) as write:
+                self._in_flight.add(write)
+                result: Any = await backend.write(command)
+        except TimeoutError as error:
+            if write.expired():
+                raise Unavailable(STOPPED) from error
+            raise
+        finally:
+            self._in_flight.discard(write)
         if isinstance(result, Refused):
             raise Rejected(result.reason)
 

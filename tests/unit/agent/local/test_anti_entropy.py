@@ -551,3 +551,46 @@ async def test_a_flush_does_not_wait_for_later_changes(
     assert list(await catalog.services()) == ["web"]
     await local.flush()
     assert sorted(await catalog.services()) == ["later", "web"]
+
+
+async def test_a_stopped_sync_does_not_bring_a_removed_node_back(
+    local: LocalState, sync: AntiEntropy, catalog: Catalog
+) -> None:
+    await local.add_service(service("web"))
+    await sync.sync_full()
+    await sync.stop()
+    await catalog.write(Deregister(node="n1"))
+    catalog.taken()
+    await local.add_service(service("db"))
+    await local.flush()
+    await sync.sync_full()
+    assert catalog.taken() == []
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+async def test_no_write_is_in_flight_after_a_stop(
+    local: LocalState,
+    sync: AntiEntropy,
+    catalog: Catalog,
+    monkeypatch: pytest.MonkeyPatch,
+    is_answered: bool,
+) -> None:
+    sent, answer, write = asyncio.Event(), asyncio.Event(), catalog.write
+
+    async def slow_write(command: Command) -> Any:
+        sent.set()
+        await answer.wait()
+        return await write(command)
+
+    monkeypatch.setattr(catalog, "write", slow_write)
+    await local.add_service(service("web"))
+    async with asyncio.TaskGroup() as group:
+        group.create_task(local.flush())
+        await sent.wait()
+        if is_answered:
+            asyncio.get_running_loop().call_soon(answer.set)
+        await sync.stop(wait_s=60 if is_answered else 0)
+        assert len(catalog.taken()) == int(is_answered)
+        await sync.sync_changes()  # returns when the flush has ended
+        answer.set()
+    assert catalog.taken() == []
