@@ -17,7 +17,7 @@ import msgspec
 from registry.state.access.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import FEATURE_LEVEL, Command
-from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, GiveOrder, Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
@@ -182,6 +182,9 @@ class RandomCommands:
             return Rechecked(command=command, writes=tuple(f"node:{name}" for name in NODES))
         return command
 
+    def deregister_member(self) -> Command:
+        return DeregisterMember(node=self._one(*NODES))
+
     def set_key(self) -> Command:
         return KvSet(key=self._one(*KEYS), value=self._one(b"", b"1", b"2"))
 
@@ -320,6 +323,7 @@ class RandomCommands:
 _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.register: 30,
     RandomCommands.deregister: 14,
+    RandomCommands.deregister_member: 2,
     RandomCommands.set_key: 6,
     RandomCommands.cas_key: 2,
     RandomCommands.delete_key: 3,

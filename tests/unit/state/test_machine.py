@@ -19,7 +19,7 @@ from registry.state import kv
 from registry.state import machine as machine_module
 from registry.state.backup import dump
 from registry.state.base import Command
-from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvDelete, KvDeleteTree, KvGet, KvReap, KvSet
 from registry.state.locks import KvLock
@@ -180,12 +180,14 @@ def commands() -> st.SearchStrategy[Command]:
             id=session,
             node=node,
             lock_delay_ns=st.just(15_000_000_000),
+            ttl_ns=st.sampled_from([0, 120_000_000_000]),
             behavior=st.sampled_from(["release", "delete"]),
             node_checks=st.sampled_from([None, ("c",)]),
         ),
         st.builds(SessionDestroy, id=session),
         st.builds(Register, node=node, address=st.just("1.1.1.1"), checks=st.tuples(check)),
         st.builds(Deregister, node=node),
+        st.builds(DeregisterMember, node=node),
         st.builds(
             Txn,
             operations=st.tuples(
