@@ -208,7 +208,8 @@ def _missing_index(reader: Reader, key: bytes) -> int:
         return table_index(reader)
     raw = reader.get(_TOMBSTONES + key)
     deleted = _unknown_index(reader) if raw is None else _decode_tombstone(raw).index
-    return max(deleted, _trees_index(reader, key))
+    # Below this level the index was that of the table, and an index must never fall.
+    return max(deleted, _trees_index(reader, key), max_index(reader, SUBJECTS_SINCE))
 
 
 def _unknown_index(reader: Reader) -> int:
