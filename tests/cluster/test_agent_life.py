@@ -137,7 +137,7 @@ def test_settings_that_need_a_restart_are_reported(agent: AgentProcess) -> None:
     wait_until(lambda: waiting() == [], "undone", seconds=PICKED_UP_S)
 
 
-def test_a_watch_fires_again_after_a_reload(agent: AgentProcess, tmp_path: Path) -> None:
+def test_a_reload_does_not_run_a_watch_again(agent: AgentProcess, tmp_path: Path) -> None:
     fired = tmp_path / "fired"
     script = f'cat > /dev/null; echo "$CONSUL_INDEX" >> {fired}'
     watch = {"type": "key", "key": "k", "args": ["sh", "-c", script]}
@@ -149,9 +149,10 @@ def test_a_watch_fires_again_after_a_reload(agent: AgentProcess, tmp_path: Path)
     agent.write_config("watch.json", {"watches": [watch]})
     wait_until(lambda: count() == 1, "the watch fires", seconds=PICKED_UP_S)
     put(agent, "/v1/agent/reload")
-    wait_until(lambda: count() == 2, "the watch fires again", seconds=PICKED_UP_S)
     agent.client.kv_put("k", b"2")
-    wait_until(lambda: count() == 3, "the watch fires on a change", seconds=PICKED_UP_S)
+    changed = str(agent.client.get("/v1/kv/k").index)
+    wait_until(lambda: changed in fired.read_text().split(), "the watch fires on a change")
+    assert count() == 2
 
 
 # Signals

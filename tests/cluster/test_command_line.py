@@ -44,7 +44,7 @@ def finished(output: str) -> set[str]:
 def test_exec_on_many_nodes(
     agents: tuple[AgentProcess, AgentProcess], asked: int, filters: list[str], nodes: set[str]
 ) -> None:
-    output = agents[asked].run("exec", "-wait=2s", *filters, "echo hello")
+    output = agents[asked].run("exec", "-wait=2s", *filters, "echo hello", status=0 if nodes else 1)
     assert finished(output) == nodes
     assert set(re.findall(r"    (\w+): hello", output)) == nodes
     assert f"{len(nodes)} / {len(nodes)} node(s) completed" in output

@@ -129,6 +129,8 @@ def test_clients_are_informed_of_a_lost_quorum(
     assert all("No cluster leader" in each.problems[0] for each in remaining)
     cluster.start()
     change(cluster.clients[0], "again")
+    # A restarted server does not know the changes before its start, so as leader it may reset.
+    rounds = (1,) if cluster.leader() is leader else (1, 2)
     for each in remaining:
         wait_until(each.is_up_to_date, str(each))
-        assert each.mirror.resets == len(TOPICS)
+        assert each.mirror.resets / len(TOPICS) in rounds

@@ -82,8 +82,11 @@ class Operator:
 
     def report(self) -> None:
         self.api.put("/v1/agent/check/pass/service:web", {"note": "all is well"})
-        states = self._data_dir / "checks" / "state"
-        wait_until(lambda: any(states.glob("?" * 64)), "the state of the check is stored")
+        states = self._data_dir / "check-states"
+        wait_until(
+            lambda: states.exists() and b"all is well" in states.read_bytes(),
+            "the state of the check is stored",
+        )
 
     def everything(self) -> dict[str, Any]:
         self.wait()

@@ -14,7 +14,7 @@ ROUNDS = size(0, 10)
 DAMAGES = ("flip", "cut", "empty", "delete")
 
 #: An operator deletes these on purpose, as in Consul. The agent warns, and uses its configuration.
-RESET_BY_DELETING = ("node-id", "serf/*.keyring")
+RESET_BY_DELETING = ("node-id", "cluster-id", "serf/*.keyring")
 
 #: Damage to these may stop the start.
 NEEDED = (
@@ -24,11 +24,12 @@ NEEDED = (
     "store/CURRENT",
     "raft/snapshots/*/state.bin",
     "node-id",
+    "cluster-id",
     "registrations",
     "acl-tokens.json",
     "serf/*.keyring",
 )
-CHECK_STATE = "checks/state/*"
+CHECK_STATE = "check-states"
 #: The agent must start whatever happens to these.
 DISPENSABLE = (
     "store/OPTIONS-*",

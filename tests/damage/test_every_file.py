@@ -68,6 +68,8 @@ class Victim:
             await to_thread(self.operator.write_keys, self.data_dir.name)
             await to_thread(self.operator.fill_agent)
             await until((self.data_dir / "serf" / "local.snapshot").exists)
+            if "server" not in self.keys:
+                await until((self.data_dir / "cluster-id.guard").exists)
             self.expected = await to_thread(self.operator.everything)
             self.images["killed"] = image_of(self.data_dir)
         self.images["stopped"] = image_of(self.data_dir)
@@ -131,7 +133,9 @@ def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str
             yield from ((*file, how) for file in files for how in damages)
             more = ("flip", "flip", "cut") * ROUNDS
             yield from ((*chance.choice(files), how) for how in more)
-        elif ("server" in victim.keys) != kind.startswith(("node-id", "auto_encrypt/")):
+        elif ("server" in victim.keys) != kind.startswith(
+            ("node-id", "cluster-id", "auto_encrypt/")
+        ):
             with_data = [(state, name) for state, name in files if victim.images[state][name]]
             chosen = damages if kind in NEEDED else [chance.choice(damages)]
             yield from ((*chance.choice(with_data or files), how) for how in chosen)

@@ -45,12 +45,11 @@ MEMBER_RULES = {
         "a greeting points the link to a peer at the address that it names",
         [
             (
-                ServerNetwork.__init__,
-                "admit = partial(hello_error, self.hello)",
-                "def admit(hello):\n"
-                "        self.addresses.connected(hello.server_id, hello.address)\n"
-                "        self.transport.address_changed(hello.server_id)\n"
-                "        return hello_error(self.hello, hello)",
+                ServerNetwork._admit,
+                "return hello_error(",
+                "self.addresses.connected(hello.server_id, hello.address)\n"
+                "    self.transport.address_changed(hello.server_id)\n"
+                "    return hello_error(",
             )
         ],
         Seed(0, "--seconds 15 --servers 3 --faults impostor"),

@@ -25,7 +25,7 @@ STATE_RULES = {
     ),
     "node-by-id": Rule(
         "the watchers of an id prefix wait for a node of that name",
-        [(NodeServices.topics, " and len(self.node) < 2", "")],
+        [(NodeServices.topics, "*by_id, *found", "*found")],
         Seed(2, f"--seconds 1 {_CALM}"),
     ),
     "proxy-gone": Rule(

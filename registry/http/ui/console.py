@@ -203,6 +203,7 @@ async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     agent = request.agent
     if request.query.get("dc") not in (None, "", agent.config.datacenter):
         raise _OTHER_DATACENTER.error()
+    request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
     rights, found = await agent.rights(), announced_expiries(agent.membership.members())
     shown = [each for each in found if rights.allows("node", each.node, "read")]
     return list(map(ExpiryObject.of, shown[:EXPIRIES_MAX]))

@@ -217,7 +217,7 @@ _OPERATOR = [
     *_gets("operator::read", "agent/host operator/raft/configuration operator/log"),
     *_gets("operator::read", "operator/autopilot/configuration operator/autopilot/health"),
     *_gets("operator::read", "operator/autopilot/state internal/ui/cluster"),
-    AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read"),
+    AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
     AccessRow(f"GET {_KEYRING}", "keyring::read", refused=(500,)),
     AccessRow(f"PUT {_KEYRING}", "keyring::write", {"Key": "<gossip_key>"}, refused=(500,)),

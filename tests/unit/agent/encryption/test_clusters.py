@@ -135,7 +135,7 @@ async def test_datacenters_reach_each_other_after_a_key_rotation(
             await connected(here, security_of(of_client | ENCRYPT)).__aenter__()
 
 
-async def test_gossip_keys_never_cross_in_plain_text() -> None:
+async def test_gossip_keys_never_cross_in_plain_text(tmp_path: Path) -> None:
     lenient = ENCRYPT | {"encrypt_verify_incoming": False, "encrypt_verify_outgoing": False}
     listing = calls.KeysCall(KeyOperation.LIST)
     async with agent_in_process(config=lenient) as server:
@@ -145,10 +145,8 @@ async def test_gossip_keys_never_cross_in_plain_text() -> None:
                     await call.send(connection)
         assert "in plain text" in (await server.http.get("/v1/operator/keyring")).text
         # Any host can ask by gossip, and the answer would not be encrypted.
-        async with agent_in_process(
-            config=ENCRYPT | {"encrypt_verify_incoming": False, "node_name": "b"}
-        ) as other:
-            await other.http.put(f"/v1/agent/join/127.0.0.1:{server.node.config.ports.serf_lan}")
+        strict = ENCRYPT | {"encrypt_verify_incoming": False, "server": True}
+        async with member(tmp_path / "b", strict, server) as other:
             answer = (await other.http.get("/v1/operator/keyring")).text
             assert "in plain text" in answer, answer
 
