@@ -27,6 +27,8 @@ from support.campaign import size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.seeds import seed_from
 
+pytestmark = pytest.mark.slow
+
 CONTENDER = Path(__file__).with_name("lock_contender.py")
 SECONDS = size(8, 60)
 PROCESSES = size(6, 20)

@@ -14,6 +14,8 @@ from registry.testing.process import AgentProcess, wait_until
 from support.chosen_engine import ClusterOnChosenEngine, needs_raft_quorum
 from support.mirror import Mirror
 
+pytestmark = pytest.mark.slow
+
 TOPICS = ("prefix:", "services", "nodes", "checks")
 
 

@@ -12,6 +12,8 @@ import pytest
 from registry.testing.agent_cluster import alive_seen_by, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 Make = Callable[..., AgentProcess]
 
 

@@ -24,6 +24,8 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.seeds import seed_from
 
+pytestmark = pytest.mark.slow
+
 OF_STORE = ("store/CURRENT", "store/*.log", "store/*.sst", "store/MANIFEST-*")
 OF_AGENT = ("serf/local.keyring", "registrations", "acl-tokens.json")
 CONFIG = KEYS | {"autopilot": {"server_stabilization_time": "1s"}}

@@ -17,9 +17,10 @@ from registry.testing.process import wait_until
 
 CLUSTER = Path(__file__).resolve().parents[2] / "examples" / "secure_cluster" / "cluster.py"
 
-pytestmark = pytest.mark.skipif(
-    sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+]
 
 
 @pytest.fixture

@@ -112,6 +112,7 @@ def test_every_event_reaches_every_member_once(seed: int) -> None:
         pytest.param(CONSUL_LAN, 9, id="lan-9"),
     ],
 )
+@pytest.mark.slow
 def test_every_query_reaches_every_member_of_a_small_pool(profile: Profile, count: int) -> None:
     """No mechanism repeats a query that gossip did not deliver, so small pools must not depend on
     chance.

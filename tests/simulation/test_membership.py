@@ -21,6 +21,8 @@ from support.campaign import IS_LONG
 from support.gossip_profiles import CONSUL_DEV, SERF_LOCAL
 from support.swim import SimulatedNode, SwimPool
 
+pytestmark = pytest.mark.slow
+
 SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 HOUR_MS = 60 * MINUTE_MS
@@ -159,7 +161,6 @@ def own_incarnation(node: SimulatedNode) -> int:
     return myself.incarnation
 
 
-@pytest.mark.slow
 def test_halves_that_forgot_each_other_heal_when_one_member_rejoins() -> None:
     """After a long partition, dead members are dropped. The layer above tries to rejoin them."""
     pool = grown(6, 40, LAN)
@@ -175,7 +176,6 @@ def test_halves_that_forgot_each_other_heal_when_one_member_rejoins() -> None:
 
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("seconds", [40, 60, 120, 300])
-@pytest.mark.slow
 def test_a_partition_of_half_heals_within_60_s(seconds: int) -> None:
     """The lower layer may have dropped the other half, list it as dead, or both in part.
 

@@ -43,6 +43,7 @@ def make(target: str, tests: str, folder: Path, **variables: str) -> tuple[bool,
     inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
+    environment["PYTEST_ADDOPTS"] = "-p no:schemathesis -p no:hypothesispytest"  # slow imports
     # The environment of this run is used as it is: `--old-file` keeps make from installing.
     arguments = [f"BIN={Path(sys.executable).parent}", "--old-file=.venv/.test", "JOBS=0"]
     done = subprocess.run(
