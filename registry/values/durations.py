@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+from registry.values import limits
+
 NANOSECOND, MICROSECOND, MILLISECOND = 1, 1_000, 1_000_000
 SECOND, MINUTE, HOUR = 1_000 * MILLISECOND, 60_000 * MILLISECOND, 3_600_000 * MILLISECOND
 
@@ -42,6 +44,8 @@ def parse_duration(text: str) -> int:
 
     Raises `ValueError` with one sentence that quotes the text.
     """
+    if len(text) > (most := limits.DURATION.maximum):
+        raise ValueError(f'time: invalid duration "{text[:most]}…": use at most {most} characters')
     rest = text[1:] if text[:1] in ("-", "+") else text
     if rest == "0":
         return 0

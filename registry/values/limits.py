@@ -63,6 +63,7 @@ TRANSACTION: Final = Limit("transaction", 64, "operations")
 TOPICS: Final = Limit("stream", 100, "topics")
 
 # Languages
+DURATION: Final = Limit("duration", 64, "characters")
 FILTER: Final = Limit("filter", 8192, "characters")
 EXPRESSION_NESTING: Final = Limit("nesting of a filter or of HCL", 64, "levels")
 PATTERN: Final = Limit("regular expression", 4096, "characters")

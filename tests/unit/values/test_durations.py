@@ -80,3 +80,10 @@ def test_formatted_durations_can_be_parsed(duration_ns: int) -> None:
 def test_any_text_is_parsed_or_rejected(text: str) -> None:
     with contextlib.suppress(ValueError):
         assert isinstance(parse_duration(text), int)
+
+
+@pytest.mark.parametrize("text", ["1s" * 33, "0" * 64 + "s", "1." + "0" * 5000 + "s"], ids=range(3))
+def test_a_long_duration_is_rejected(text: str) -> None:
+    assert parse_duration("1s" * 32) == 32 * SECOND
+    with pytest.raises(ValueError, match=r'^time: invalid duration ".{65}": use at most 64 char'):
+        parse_duration(text)
