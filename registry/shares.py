@@ -38,6 +38,9 @@ current_caller: ContextVar[CallerPath] = ContextVar("current_caller", default=()
 #: A warning that callers can cause is repeated after this time at the earliest.
 WARNING_PAUSE_S: Final = 60.0
 
+#: The error lines that callers can cause in that time.
+ERROR_LINES_MAX: Final = 500
+
 #: What a call costs beside its own bytes: its task and its frames.
 CALL_BYTES: Final = 8 << 10
 
@@ -84,6 +87,34 @@ class RareWarning:
         if (now_s := time.monotonic()) - self._logged_at_s >= WARNING_PAUSE_S:
             self._logged_at_s = now_s
             self._log.warning(text, *arguments)
+
+
+class ErrorQuota:
+    """Admits `ERROR_LINES_MAX` log lines in `WARNING_PAUSE_S`, then logs how many it left out."""
+
+    def __init__(self, log: logging.Logger) -> None:
+        self._log = log
+        self._began_s = -math.inf
+        self._count = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def admits(self) -> bool:
+        """Count one line, and return whether it may be logged."""
+        if (now_s := time.monotonic()) - self._began_s >= WARNING_PAUSE_S:
+            self._end_period()
+            self._began_s = now_s
+        self._count += 1
+        if self._count == ERROR_LINES_MAX + 1:
+            rest_s = self._began_s + WARNING_PAUSE_S - now_s
+            self._timer = asyncio.get_running_loop().call_later(rest_s, self._end_period)
+        return self._count <= ERROR_LINES_MAX
+
+    def _end_period(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            left_out = self._count - ERROR_LINES_MAX
+            self._log.error("Too many errors, some were not logged: left_out=%d", left_out)
+        self._began_s, self._count, self._timer = -math.inf, 0, None
 
 
 class _Holder:

@@ -49,6 +49,7 @@ from registry.http.targets import resolve
 from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
+from registry.shares import ErrorQuota
 from registry.urls import shown_url
 from registry.values import limits
 from registry.values.durations import format_duration
@@ -143,6 +144,7 @@ class RequestPipeline:
         self._writes: RepeatedWrites | None = None
         self.cache = AnswerCache()
         self._shared = SharedReads()
+        self._error_quota = ErrorQuota(logger)
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
         self._timer = cache(lambda *route: self.agent.metrics.timer(_metric_name(*route)).add)
@@ -222,7 +224,7 @@ class RequestPipeline:
             await write_command(write.model, write.command)
         except Exception as problem:  # every error gets a response
             request = msgspec.structs.replace(write.model, client=client)
-            response = _error_response(request, KEY_PATTERN.encode() + write.key, b"", problem)
+            response = self._error_response(request, KEY_PATTERN.encode() + write.key, b"", problem)
             await self._finish(request, response)
         self._timer("PUT", KEY_PATTERN)((time.perf_counter() - started_s) * 1000)
         return response
@@ -291,8 +293,9 @@ class RequestPipeline:
         except TooLarge as error:
             return self._with_head(text_response(str(error), 414))
         except ValueError as problem:
-            client = format_address(incoming.client)
-            logger.error("Failed to decode query: from=%s error=%s", client, problem)
+            if self._error_quota.admits():
+                client = format_address(incoming.client)
+                logger.error("Failed to decode query: from=%s error=%s", client, problem)
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
         agent = self.agent
         if self._has_acl:
@@ -333,7 +336,7 @@ class RequestPipeline:
                     lambda request: self._handle_safely(request, incoming, match.endpoint),
                 )
         except Exception as problem:  # every error gets a response
-            response = _error_response(request, incoming.raw_path, incoming.query, problem)
+            response = self._error_response(request, incoming.raw_path, incoming.query, problem)
         took_ns = time.perf_counter_ns() - started
         method = request.method if request.method in _TIMED_METHODS else "OTHER"
         self._timer(method, request.pattern)(took_ns / 1_000_000)
@@ -353,7 +356,7 @@ class RequestPipeline:
         try:
             return await self._handle(request, endpoint)
         except Exception as problem:  # as in `_serve`
-            return _error_response(request, incoming.raw_path, incoming.query, problem)
+            return self._error_response(request, incoming.raw_path, incoming.query, problem)
 
     async def _handle(self, request: ApiRequest, endpoint: RoutedPattern) -> ApiResponse:
         method = request.method
@@ -381,6 +384,18 @@ class RequestPipeline:
         if not any(mapped in network for network in self._writers):
             raise HttpError(403, RESTRICTED)
 
+    def _error_response(
+        self, request: ApiRequest, path: bytes, query: bytes, problem: Exception
+    ) -> ApiResponse:
+        if self._error_quota.admits():
+            text = _quoted(limits.shortened(str(problem)))
+            logger.error("Request error: %s error=%s", _described(request, path, query), text)
+        response = to_response(problem)
+        is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
+        if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
+            response.headers.extend(NOTHING_READ)
+        return response
+
 
 def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
     """Return the token in `?token=`, else in `X-Consul-Token`, else a bearer token, else ""."""
@@ -390,18 +405,6 @@ def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
         return token
     scheme, _, token = headers.get("authorization", "").partition(" ")
     return token.strip() if scheme.lower() == "bearer" else ""
-
-
-def _error_response(
-    request: ApiRequest, path: bytes, query: bytes, problem: Exception
-) -> ApiResponse:
-    described = _described(request, path, query)
-    logger.error("Request error: %s error=%s", described, _quoted(limits.shortened(str(problem))))
-    response = to_response(problem)
-    is_denied_read = isinstance(problem, PermissionDenied) and request.method == "GET"
-    if is_denied_read and request.pattern.startswith(_INDEXED_DENIALS):
-        response.headers.extend(NOTHING_READ)
-    return response
 
 
 def _metric_name(method: str, pattern: str) -> str:

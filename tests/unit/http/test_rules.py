@@ -9,6 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
+from registry import shares
 from registry.agent.facade import Backend
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
@@ -311,6 +312,23 @@ async def test_request_lines_hide_tokens(
     assert "11111111" not in text
     assert "Request finished: method=GET url=/v1/kv/a?token=<hidden>&raw from=127.0.0.1:" in text
     assert "Request error: method=GET url=/v1/acl/token/<hidden> from=127.0.0.1:" in text
+
+
+@pytest.mark.parametrize("url", ["/v1/kv/a?index=x", "/v1/kv/a?b=%zz"])
+async def test_a_flood_of_errors_is_counted_instead_of_logged(
+    client: httpx.AsyncClient,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    url: str,
+) -> None:
+    for _ in range(shares.ERROR_LINES_MAX + 7):
+        assert (await client.get(url)).is_error
+    assert len(caplog.records) == shares.ERROR_LINES_MAX
+    monkeypatch.setattr(shares, "WARNING_PAUSE_S", 0.0)
+    await client.get(url)
+    summary, error = caplog.records[shares.ERROR_LINES_MAX :]
+    assert summary.getMessage() == "Too many errors, some were not logged: left_out=7"
+    assert error.msg == caplog.records[0].msg
 
 
 async def test_long_urls_are_truncated_in_the_log(
