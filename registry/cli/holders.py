@@ -21,7 +21,7 @@ from typing import Any
 
 from registry.cli.command import fails_as
 from registry.client import ApiError, Client, Response, key_path
-from registry.errors import RegistryError, Rejected
+from registry.errors import RegistryError, Rejected, Unavailable
 from registry.programs.guardian import now
 
 LOCK_FLAGS = 3304740253564472344
@@ -39,6 +39,13 @@ SESSION_TTL_SECONDS = 15
 RENEW_SECONDS, RENEW_HELD_SECONDS = 5.0, 1.0
 
 
+class SessionEnded(Unavailable):
+    """The session has expired or was destroyed. A new session can try again."""
+
+    def __init__(self) -> None:
+        super().__init__("the session has ended")
+
+
 class Lease:
     """Renews a session, and knows by our own clock until when the session lasts at least.
 
@@ -46,14 +53,21 @@ class Lease:
     one TTL from the sending of the last request that succeeded.
     """
 
-    def __init__(self, client: Client, session_id: str, sent_at: float) -> None:
-        self.session_id = session_id
+    def __init__(self, client: Client, fields: dict[str, Any]) -> None:
+        self.session_id = ""
         #: The earliest expiry, on the clock `guardian.now`.
-        self.valid_until = sent_at + SESSION_TTL_SECONDS
-        self._client = client
+        self.valid_until = 0.0
+        self._client, self._fields = client, fields
         self._on_renewal: Callable[[float], None] | None = None
         self._changed = threading.Condition()
         self._is_over = False
+
+    def create_session(self) -> None:
+        """Create the first session, or replace one that has ended. Raises `RegistryError`."""
+        body, sent_at = {**self._fields, "TTL": f"{SESSION_TTL_SECONDS}s"}, now()
+        created = self._client.put("/v1/session/create", json_body=body).json()
+        with self._changed:
+            self.session_id, self.valid_until = created["ID"], sent_at + SESSION_TTL_SECONDS
 
     def follow(self, on_renewal: Callable[[float], None]) -> None:
         """Renew often from now on. Calls `on_renewal` with `valid_until`, and with each new one."""
@@ -63,14 +77,18 @@ class Lease:
             self._changed.notify()
 
     def renew(self) -> None:
-        """Try once to renew the session."""
-        sent_at = now()
+        """Renew the session once. Raises `SessionEnded` or another `RegistryError`."""
+        sent_at, path = now(), f"/v1/session/renew/{self.session_id}"
+        if self._client.put(path, accept=(200, 404), timeout=SESSION_TTL_SECONDS).status == 404:
+            raise SessionEnded
+        with self._changed:
+            self.valid_until = max(self.valid_until, sent_at + SESSION_TTL_SECONDS)
+            if self._on_renewal:
+                self._on_renewal(self.valid_until)
+
+    def _try_to_renew(self) -> None:
         with suppress(RegistryError):
-            self._client.put(f"/v1/session/renew/{self.session_id}", timeout=SESSION_TTL_SECONDS)
-            with self._changed:
-                self.valid_until = max(self.valid_until, sent_at + SESSION_TTL_SECONDS)
-                if self._on_renewal:
-                    self._on_renewal(self.valid_until)
+            self.renew()
 
     def keep_alive(self) -> None:
         """Renew until `close`. A request that hangs at a lost leader does not delay the next."""
@@ -79,7 +97,7 @@ class Lease:
                 if not self._changed.wait(
                     RENEW_HELD_SECONDS if self._on_renewal else RENEW_SECONDS
                 ):
-                    threading.Thread(target=self.renew, daemon=True).start()
+                    threading.Thread(target=self._try_to_renew, daemon=True).start()
 
     def close(self) -> None:
         """Stop renewing, and try to destroy the session."""
@@ -96,11 +114,9 @@ def live_session(client: Client, fields: dict[str, Any], failure: str) -> Iterat
 
     Raises `CommandError` that starts with `failure`.
     """
-    body, sent_at = {**fields, "TTL": f"{SESSION_TTL_SECONDS}s"}, now()
+    lease = Lease(client, fields)
     with fails_as(failure):
-        lease = Lease(
-            client, client.put("/v1/session/create", json_body=body).json()["ID"], sent_at
-        )
+        lease.create_session()
     try:
         threading.Thread(target=lease.keep_alive, daemon=True).start()
         yield lease
@@ -167,11 +183,14 @@ class Deadline:
     def __init__(self, seconds: float | None) -> None:
         self._end = None if seconds is None else time.monotonic() + seconds
 
+    def total_left(self) -> float | None:
+        """Seconds until the deadline, or None if there is none."""
+        return None if self._end is None else max(0.0, self._end - time.monotonic())
+
     def left(self) -> float:
         """Seconds that the next read may wait: at most `WAIT_SECONDS`, and 0 after the deadline."""
-        if self._end is None:
-            return WAIT_SECONDS
-        return min(WAIT_SECONDS, max(0.0, self._end - time.monotonic()))
+        total = self.total_left()
+        return WAIT_SECONDS if total is None else min(WAIT_SECONDS, total)
 
 
 class LockHolder(Holder):
@@ -183,6 +202,8 @@ class LockHolder(Holder):
             try:
                 entry, index = self._entry(index, deadline.left())
             except ApiError as problem:
+                if problem.is_transient:
+                    raise
                 reason = f"Unexpected response code: {problem.status}"
                 raise Rejected(f"failed to read lock: {reason}") from problem
             if entry and entry["Flags"] != LOCK_FLAGS:
@@ -244,7 +265,7 @@ class SemaphoreHolder(Holder):
         while True:
             entry, listed, alive, index = self._state(index, deadline.left())
             if self._session_id not in alive:
-                raise Rejected("the session has ended")
+                raise SessionEnded
             if self._session_id in listed:
                 return True
             holders = [each for each in listed if each in alive or self._may_still_run(each)]

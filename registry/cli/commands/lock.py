@@ -20,20 +20,23 @@ import contextlib
 import os
 import signal
 import threading
+import time
 from queue import SimpleQueue
 
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.cli.holders import (
     SESSION_TTL_SECONDS,
+    Deadline,
     Holder,
     Lease,
     LockHolder,
     SemaphoreHolder,
+    SessionEnded,
     live_session,
 )
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals, ending_signals, exit_text, handled_by
-from registry.client import ApiError
+from registry.client import ApiError, retry_pause_s
 from registry.errors import RegistryError, Unavailable
 from registry.goflags import Flag, integer, switch
 from registry.programs.program import Program, start_error
@@ -72,7 +75,7 @@ def lock(call: Invocation) -> int:
     lock when it ends. If the lock is lost or a signal ends this command, the program and all
     its children get SIGTERM, and SIGKILL after 5 s. If the session cannot be renewed, they get
     SIGTERM after 11 s and SIGKILL after 14 s, before another holder can start. A lost lock
-    gives exit status 1.
+    gives exit status 1. The wait for the lock goes on through restarts and elections.
 
     The program's environment has CONSUL_LOCK_HELD=true, and in REGISTRY_LOCK_FENCE a fencing
     number that is greater than that of every earlier holder. Send it with each write, so that
@@ -108,13 +111,8 @@ def lock(call: Invocation) -> int:
         ended_by_signals(),
         live_session(call.client, session, NO_SESSION) as lease,
     ):
-        if call["n"] == 1:
-            holder: Holder = LockHolder(call.client, prefix, lease.session_id)
-            what = f"lock at path: {holder.key}"
-        else:
-            holder = SemaphoreHolder(call.client, prefix, lease.session_id, limit=call["n"])
-            what = f"semaphore (limit {call['n']}) at prefix: {prefix}"
-        fence = _acquire(call, holder, lease, what, timeout_ns / 1e9 if timeout_ns else None)
+        fence = _acquire(call, prefix, lease, Deadline(timeout_ns / 1e9 if timeout_ns else None))
+        holder = _holder(call, prefix, lease)
         if fence is None:
             with contextlib.suppress(RegistryError):
                 holder.release()
@@ -122,21 +120,61 @@ def lock(call: Invocation) -> int:
         return _run_held(call, holder, lease, fence)
 
 
-def _acquire(
-    call: Invocation, holder: Holder, lease: Lease, what: str, timeout_s: float | None
-) -> int | None:
+def _holder(call: Invocation, prefix: str, lease: Lease) -> Holder:
+    """Return the contender for the current session of the lease."""
+    if call["n"] == 1:
+        return LockHolder(call.client, prefix, lease.session_id)
+    return SemaphoreHolder(call.client, prefix, lease.session_id, limit=call["n"])
+
+
+def _acquire(call: Invocation, prefix: str, lease: Lease, deadline: Deadline) -> int | None:
     """Wait for the lock. Returns the fencing number; None if the time is over or a signal came."""
     try:
-        call.explain(f"Setting up {what}")
+        if call["n"] == 1:
+            call.explain(f"Setting up lock at path: {_holder(call, prefix, lease).key}")
+        else:
+            call.explain(f"Setting up semaphore (limit {call['n']}) at prefix: {prefix}")
         call.explain("Attempting lock acquisition")
-        if not holder.acquire(timeout_s):
-            return None
-        lease.renew()  # the program starts with a whole TTL
-        return holder.fencing_number()
+        return _acquire_despite_outages(call, prefix, lease, deadline)
     except KeyboardInterrupt:
         return None
     except RegistryError as problem:
         raise CommandError(f"Lock acquisition failed: {problem}") from problem
+
+
+def _acquire_despite_outages(
+    call: Invocation, prefix: str, lease: Lease, deadline: Deadline
+) -> int | None:
+    """Retry while the agent is away or has no leader. Raises `RegistryError` for a refusal."""
+    failures, reported = 0, ""
+    while True:
+        try:
+            if failures:
+                _restore_session(_holder(call, prefix, lease), lease)
+            holder = _holder(call, prefix, lease)
+            if not holder.acquire(deadline.total_left()):
+                return None
+            lease.renew()  # the program starts with a whole TTL
+            return holder.fencing_number()
+        except (Unavailable, ApiError) as error:
+            if isinstance(error, ApiError) and not error.is_transient:
+                raise
+            if reported != str(error):
+                reported = str(error)
+                warn(f"Still waiting for the lock after an error: {error}")
+        time.sleep(min(retry_pause_s(failures), deadline.left()))
+        failures += 1
+        if not deadline.left():
+            return None
+
+
+def _restore_session(holder: Holder, lease: Lease) -> None:
+    """Renew the session, or replace it if it has ended."""
+    try:
+        lease.renew()
+    except SessionEnded:
+        holder.release()  # a semaphore has a key for the old session
+        lease.create_session()
 
 
 def _run_held(call: Invocation, holder: Holder, lease: Lease, fence: int) -> int:

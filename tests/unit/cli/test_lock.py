@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -166,6 +167,47 @@ def test_it_waits_for_the_lock(agent: AgentProcess) -> None:
         assert waiting.wait(20) == 0
         assert first_line(waiting) == "Starting handler\n"
     assert keys(agent.client, "turn") == []
+
+
+@pytest.mark.slow
+def test_the_wait_outlasts_a_restart_and_the_session(tmp_path: Path) -> None:
+    with AgentProcess(tmp_path) as agent:
+        client, holder = agent.client, session(agent.client, Checks=[])
+        client.put("/v1/kv/one/.lock", {"acquire": holder, "flags": LOCK_FLAGS})
+        holders = [holder, session(client, Checks=[])]
+        for each in holders:
+            assert SemaphoreHolder(client, "two", each, limit=2).acquire(1)
+        with (
+            held_elsewhere(agent, "-verbose", "one", "echo mine") as first,
+            held_elsewhere(agent, "-verbose", "-n=2", "two", "echo mine") as second,
+        ):
+            for process in (first, second):
+                assert first_line(process).startswith("Setting up")
+            agent.stop()
+            agent.start()
+            for each in sessions(client):
+                if each["ID"] not in holders:
+                    client.put(f"/v1/session/destroy/{each['ID']}")
+            client.put(f"/v1/session/destroy/{holder}")
+            for process in (first, second):
+                _, err = process.communicate(timeout=60)
+                assert process.returncode == 0, err
+        assert keys(client, "one") == []
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+@pytest.mark.parametrize(("status", "timeout"), [(500, "300ms"), (429, "300ms"), (403, "0s")])
+def test_only_a_refusal_ends_the_wait_before_the_timeout(
+    cli: RunCommand, stub: Stub, limit: int, status: int, timeout: str
+) -> None:
+    stub.answer("GET /v1/agent/self", {})
+    stub.answer("PUT /v1/session/create", {"ID": "s"})
+    for request in ("PUT /v1/session/renew/s", "GET /v1/kv/a/.lock", "PUT /v1/kv/a/s"):
+        stub.answer(request, b"no", status=status)
+    done = cli("lock", f"-n={limit}", f"-timeout={timeout}", "a", "echo never")
+    assert done[:2] == (1, "")
+    ending = "Lock acquisition failed" if status == 403 else "Shutdown triggered or timeout"
+    assert done[2].splitlines()[-1].startswith(ending)
 
 
 def test_a_slower_client_waits_for_the_next_release(monkeypatch: pytest.MonkeyPatch) -> None:
