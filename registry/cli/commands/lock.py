@@ -77,6 +77,9 @@ def lock(call: Invocation) -> int:
     SIGTERM after 11 s and SIGKILL after 14 s, before another holder can start. A lost lock
     gives exit status 1. The wait for the lock goes on through restarts and elections.
 
+    Do not delete the keys of a held lock: the next holder then starts at once, while the old
+    program may run for 5 s more.
+
     The program's environment has CONSUL_LOCK_HELD=true, and in REGISTRY_LOCK_FENCE a fencing
     number that is greater than that of every earlier holder. Send it with each write, so that
     the receiver can reject the late writes of an earlier holder.
