@@ -129,9 +129,52 @@ def test_the_command_line_reaches_each_key(
     client: Client, name: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     put_by_body(client, name)
-    assert main(["kv", "get", name]) == 0
+    assert main(["kv", "get", "-exact", name]) == 0
     assert capfd.readouterr().out == "v\n"
-    assert main(["kv", "delete", name]) == 0
+    assert main(["kv", "delete", "-exact", name]) == 0
+    assert keys(client) == {"victim"}
+
+
+def test_a_repeated_delete_reaches_no_other_key(client: Client) -> None:
+    put_by_body(client, "/victim")
+    assert [main(["kv", "delete", "/victim"]) for _ in range(2)] == [1, 1]
+    assert keys(client) == {"victim", "/victim"}
+    assert [main(["kv", "delete", "-exact", "/victim"]) for _ in range(2)] == [0, 0]
+    assert keys(client) == {"victim"}
+
+
+@pytest.mark.parametrize(
+    ("names", "from_bodies"),
+    [
+        pytest.param(["/m"], [], id="slash-alone"),
+        pytest.param([], ["a\nb"], id="unprintable-alone"),
+        pytest.param(["/m", "m"], HOSTILE_NAMES, id="many"),
+        pytest.param(["m/\udcff", "m/\udcfe", "m/\ufffd"], HOSTILE_NAMES, id="not-utf-8"),
+    ],
+)
+def test_an_import_restores_each_exported_name(
+    client: Client,
+    names: list[str],
+    from_bodies: list[str],
+    capfdbinary: pytest.CaptureFixture[bytes],
+) -> None:
+    paths = {key_path("/v1/kv", name): ascii(name).encode() for name in names}
+    paths |= {key_path("/v1/kv", name): b"v" for name in from_bodies}
+    for name in names:
+        client.put(key_path("/v1/kv", name), body=ascii(name).encode())
+    for name in from_bodies:
+        put_by_body(client, name)
+    client.kv_delete("victim")
+    assert main(["kv", "export"]) == 0
+    exported = capfdbinary.readouterr().out.decode()
+    for path in paths:
+        client.delete(path)
+    client.kv_put("victim", b"safe")
+    assert main(["kv", "import", exported]) == 0
+    assert capfdbinary.readouterr().out.count(b"Imported: ") == len(paths)
+    assert {path: send(client, "GET", path + "?raw")[1] for path in paths} == paths
+    for path in paths:
+        client.delete(path)
     assert keys(client) == {"victim"}
 
 

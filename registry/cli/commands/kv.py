@@ -26,6 +26,8 @@ MISSING_KEY = "Error! Missing KEY argument"
 _BASE64_GROUPS = re.compile(rb"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
 
 
+_EXACT = switch("exact", "Keep a leading slash as a part of the name.")
+
 _CAS_FLAGS = (
     switch("cas", "Check-and-set: change only if -modify-index matches."),
     Flag("modify-index", "ModifyIndex that the key must have, with -cas.", unsigned, 0),
@@ -55,12 +57,15 @@ def _get(call: Invocation, key: str, parameters: dict[str, Any]) -> Response:
 
 
 def _only_key(call: Invocation, *, needed: bool) -> str:
-    """Return the argument without one leading slash, unless a `needed` key has that very name."""
+    """Return the argument, without one leading slash unless -exact is given.
+
+    Raises `CommandError` if that would pass over a `needed` key with that very name.
+    """
     call.validate_argument_count(1)
     given = call.arguments[0] if call.arguments else ""
-    if needed and given.startswith("/") and _exists(call, given):
-        return given
-    key = given.removeprefix("/")
+    key = given if call["exact"] else given.removeprefix("/")
+    if needed and key != given and _exists(call, given):
+        raise CommandError(f"Error! A key is named {given}: add -exact, or leave out the slash")
     if not key and needed:
         raise CommandError(MISSING_KEY)
     return key
@@ -75,6 +80,7 @@ def _exists(call: Invocation, key: str) -> bool:
     "kv get [options] [KEY_OR_PREFIX]",
     switch("base64", "Show values in base64."),
     switch("detailed", "Show all fields of an entry."),
+    _EXACT,
     switch("keys", "List key names only."),
     switch("recurse", "Read everything below the prefix."),
     Flag("separator", 'Where -keys cuts names; default "/".', default="/"),
@@ -197,6 +203,7 @@ def decode_base64(data: bytes) -> tuple[bytes, str]:
     "kv delete [options] KEY_OR_PREFIX",
     switch("recurse", "Delete every key with the prefix."),
     switch("all", "With -recurse: allow an empty prefix, which deletes every key."),
+    _EXACT,
     *_CAS_FLAGS,
 )
 def delete(call: Invocation) -> None:
@@ -228,6 +235,7 @@ def delete(call: Invocation) -> None:
 
 @command(
     "kv export [options] [KEY_OR_PREFIX]",
+    _EXACT,
     switch("partial", "Export what the token may read, even if that is not everything."),
     switch("secrets", "Include secret values, not encrypted."),
 )
@@ -248,6 +256,8 @@ def export(call: Invocation) -> None:
 
 def _exported(entry: dict[str, Any], *, with_secrets: bool) -> dict[str, Any]:
     exported = {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""}
+    if "KeyBase64" in entry:
+        exported["key_base64"] = entry["KeyBase64"]
     if not entry.get("Secret"):
         return exported
     if not with_secrets:

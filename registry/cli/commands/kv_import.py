@@ -77,10 +77,12 @@ def _validated(raw: dict[str, Any]) -> _Entry:
     data, problem = decode_base64(value.encode())
     if problem:
         raise CommandError(f"Error base 64 decoding value for key {key}: {problem}")
+    name, problem = decode_base64(raw["key_base64"].encode(errors="replace"))
+    if problem:
+        raise CommandError(f"Error base 64 decoding name of key {key}: {problem}")
+    key = name.decode("utf-8", "surrogateescape") or key
     if not key:
         raise CommandError(f"{_failure(key)}: Missing key name")
-    if key.startswith("/"):
-        raise CommandError(f"{_failure(key)}: Invalid key. Key must not begin with a '/': {key}")
     return _Entry(key, raw["flags"], data, raw["secret"])
 
 
@@ -91,7 +93,9 @@ def _batches(entries: Sequence[_Entry]) -> Iterator[tuple[list[_Entry], list[byt
     size = 0
     for entry in entries:
         operation = _operation(entry)
-        if batch and (len(batch) == _KEYS_MAX or size + len(operation) > _BODY_BYTES_MAX):
+        is_full = len(batch) == _KEYS_MAX or size + len(operation) > _BODY_BYTES_MAX
+        # A key that is not UTF-8 goes alone: a path can carry it, but JSON cannot.
+        if batch and (is_full or _HALF_LETTER.search(batch[-1].key + entry.key)):
             yield batch, operations
             batch, operations, size = [], [], 0
         batch.append(entry)
@@ -147,7 +151,11 @@ class _Import:
                     raise
             else:
                 return
-        for entry in batch:
+        for entry, operation in zip(batch, operations, strict=True):
+            fits_json = len(operation) < _BODY_BYTES_MAX and not _HALF_LETTER.search(entry.key)
+            if fits_json and not entry.key.isprintable():  # an agent refuses it in a path
+                self._send(_Write([entry], "/v1/txn", {}, b"[%b]" % operation), dry_run=True)
+                continue
             parameters = {"flags": entry.flags or None, "secret": entry.secret}
             path = key_path("/v1/kv", entry.key)
             self._send(_Write([entry], path, parameters, entry.value), dry_run=True)
@@ -228,7 +236,7 @@ def _import_entry(raw: Any) -> dict[str, Any]:
     """Read an entry: field names in any letter case, and defaults for missing or null fields."""
     if not isinstance(raw, dict):
         raise _type_error("", "impexp.Entry", raw)
-    entry: dict[str, Any] = {"key": "", "flags": 0, "value": "", "secret": False}
+    entry: dict[str, Any] = {"key": "", "key_base64": "", "flags": 0, "value": "", "secret": False}
     for given, value in raw.items():
         name = given.lower()
         if name not in entry or value is None:

@@ -71,6 +71,7 @@ routes = Routes()
 class KvEntryObject(TypedDict):
     LockIndex: int
     Key: str
+    KeyBase64: NotRequired[str]
     Flags: int
     Value: str | None
     Secret: NotRequired[bool]
@@ -140,6 +141,7 @@ class _EntryView(View, frozen=True):
 
     lock_index: int
     key: str
+    key_base64: bytes | UnsetType  # only for a key that is not UTF-8
     flags: int
     value: bytes | UnsetType | None
     secret: bool | UnsetType
@@ -152,9 +154,11 @@ def entry_view(pair: KvPair) -> _EntryView:
     key, entry = pair
     value = entry.value
     plain = value if isinstance(value, bytes) else value.plain
+    text = _key_text(key)
     return _EntryView(
         entry.lock_index,
-        _key_text(key),
+        text,
+        key if "\ufffd" in text and text.encode() != key else UNSET,
         entry.flags,
         plain or None,
         UNSET if plain is value else True,

@@ -274,7 +274,7 @@ def test_import_accepts_files_of_other_programs(registry: RunCommand, agent: Age
     ("last", "reason"),
     [
         ({"key": "k/z", "value": "?"}, "base 64 decoding value for key k/z"),
-        ({"key": "/k", "value": ""}, "Key must not begin with a '/': /k"),
+        ({"key": "k/z", "key_base64": "?"}, "base 64 decoding name of key k/z"),
         ({"value": ""}, "Missing key name"),
         ({"key": "k/z", "flags": "1"}, "cannot unmarshal string"),
     ],

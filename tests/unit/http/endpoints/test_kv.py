@@ -213,6 +213,8 @@ def test_the_json_of_an_entry_is_correct(key: bytes, entry: KvEntry) -> None:
     if entry.session:
         expected["Session"] = entry.session
     name = shown.pop("Key")
+    if name.encode() != key:
+        expected["KeyBase64"] = base64.b64encode(key).decode()
     assert shown == expected
     assert name == key.decode("utf-8", "surrogateescape").translate(
         dict.fromkeys(range(56448, 56576), "�")
