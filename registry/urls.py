@@ -35,7 +35,7 @@ _ESCAPED_URL_WITH_USER = re.compile(
 
 #: The second form has no port after the colon: it is a password with an unescaped `/`, `?` or `#`.
 _USER_IN_URL = re.compile(
-    r"\A(\s*+(?:[A-Za-z][\w+.-]*+:/{1,2}+)?+)(?:[^/?#]*|[^/?#:\[]*+:(?!\d++/).*)@", re.DOTALL
+    r"\A(\s*+(?:[A-Za-z][\w+.-]*+:/++|//)?+)(?:[^/?#]*|[^/?#:\[]*+:(?!\d++/).*)@", re.DOTALL
 )
 _USER_IN_TEXT = re.compile(
     r"""(://)(?:[^\s/?#"]*|[^\s/?#":\[]*+:(?!\d++(?![\w%]))[^\s"@]{0,256}+)@"""

@@ -162,6 +162,8 @@ def reason_of(problem: BaseException) -> str:
         return f"stopped after {REDIRECTS_MAX} redirects"
     if isinstance(problem, httpx.RemoteProtocolError) and "without sending" in str(problem):
         return "EOF"
+    if isinstance(problem, httpx.LocalProtocolError | UnicodeEncodeError):  # they quote the value
+        return "net/http: invalid header field: look for a line end or a special character"
     if isinstance(problem, httpx.InvalidURL) or "location header" in str(problem):
         return INVALID_URL
     return with_shown_urls(str(problem)) or type(problem).__name__

@@ -61,6 +61,20 @@ def test_checks(agent: AgentThread) -> None:
     assert BASIC not in shown
 
 
+@pytest.mark.parametrize("kind", ["TCP", "UDP", "GRPC", "H2PING"])
+def test_checks_of_an_address(agent: AgentThread, kind: str) -> None:
+    for address in ("u:SEKRET@h", "u:SEKRET/x@h:1"):
+        check = {"Name": "address", kind: address, "Interval": "1s", "Timeout": "1s"}
+        agent.client.put("/v1/agent/check/register", json_body=check)
+
+        def output() -> str:
+            return str(agent.client.get("/v1/agent/checks").json()["address"]["Output"])
+
+        wait_until(lambda: bool(output()), "an output")
+        assert "SEKRET" not in output()
+        agent.client.put("/v1/agent/check/deregister/address")
+
+
 def test_checks_that_others_report(agent: AgentThread) -> None:
     definition = {"HTTP": CLOSED, "Header": {"Authorization": [SECRET], "Accept": ["a/b"]}}
     check = {"Name": "external", "Output": f"GET {CLOSED} failed", "Definition": definition}

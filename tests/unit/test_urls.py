@@ -33,7 +33,16 @@ def test_a_url_alone_and_in_a_text(url: str, shown: str | None) -> None:
 
 
 @pytest.mark.parametrize(
-    "url", ["me:s3@a/b", "http:/me:s3@a", ' http://me:a "s3@a', "http://me:/s3@a", "/b?token=a s3"]
+    "url",
+    [
+        "me:s3@a/b",
+        "//me:s3@a/",
+        "http:///me:s3@a",
+        "http:/me:s3@a",
+        ' http://me:a "s3@a',
+        "http://me:/s3@a",
+        "/b?token=a s3",
+    ],
 )
 def test_an_invalid_url(url: str) -> None:
     assert "s3" not in shown_url(url)

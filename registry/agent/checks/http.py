@@ -8,7 +8,7 @@ from registry.agent.checks.base import TLS_FIELDS, BoundRunner
 from registry.agent.http_clients import reason_of, send
 from registry.agent.output import OutputTail
 from registry.hooks import CheckField, CheckResult, CheckType
-from registry.urls import MASK, shown_url
+from registry.urls import MASK, shown_url, sounds_secret
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
 
@@ -59,8 +59,9 @@ class HttpRunner(BoundRunner):
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as problem:
             return CheckResult(CRITICAL, self._error_text(reason_of(problem)))
         text = tail.text()
-        if credentials := request.headers.get("authorization", "").partition(" ")[2]:
-            text = text.replace(credentials, MASK)  # some targets repeat the request
+        for name, value in request.headers.multi_items():  # some targets repeat the request
+            if value and sounds_secret(name):
+                text = text.replace(value.partition(" ")[2] or value, MASK)
         status = f"{response.status_code} {response.reason_phrase}"
         return CheckResult(
             state_of(response.status_code),

@@ -21,6 +21,7 @@ from registry.config.definitions import CheckDefinition
 from registry.errors import RegistryError
 from registry.hooks import CheckResult, CheckRunner
 from registry.shares import outgoing_slots
+from registry.urls import shown_url
 from registry.values.catalog import CRITICAL, WARNING
 from registry.values.durations import SECOND
 
@@ -145,12 +146,22 @@ async def run_check(
     while True:
         await pause(clock, pause_s)
         result = await run_once(runner, definition.id, timeout_of(definition))
+        result = _without_credentials(result, definition)
         counters = progress.successes, progress.failures
         if (counted := counted_result(check, result)) is not None:
             report(counted)
         progress.ran_at = clock.monotonic() - head_start_s
         ran(counters != (progress.successes, progress.failures))
         pause_s, head_start_s = interval_s - head_start_s, 0.0
+
+
+def _without_credentials(result: CheckResult, definition: CheckDefinition) -> CheckResult:
+    """Replace the output if the check's address has a user: errors quote any part of an address."""
+    settings = definition.plugin_settings
+    for address in (definition.tcp, definition.grpc, settings.get("udp"), settings.get("h2ping")):
+        if isinstance(address, str) and "@" in address and (shown := shown_url(address)) != address:
+            return CheckResult(result.status, f"address {shown}: expected host:port without a user")
+    return result
 
 
 def _first_pause(

@@ -57,6 +57,8 @@ class Target:
             writer.write(b"HTTP/1.1 302 Found\r\nLocation: /ok\r\nContent-Length: 0\r\n\r\n")
         elif path == "/loop":
             writer.write(b"HTTP/1.1 302 Found\r\nLocation: /loop\r\nContent-Length: 0\r\n\r\n")
+        elif path == "/echo":
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n%a" % self.requests[-1][1])
         elif path == "/garbage":
             writer.write(b"what?\r\n\r\n")
         elif path == "/large":
@@ -120,6 +122,17 @@ async def test_http_status(clients: HttpClients, target: Target, status: str, st
     result = await http_runner(clients, url).run()
     assert result.status == state
     assert result.output.startswith(f"HTTP GET {url}: {status.replace('_', ' ')} Output: ")
+
+
+@pytest.mark.parametrize("value", ["Bearer s3\n", " s3", "s3\x00", "s3\u00e4", "s3"])
+async def test_no_output_has_a_credential_from_a_header(
+    clients: HttpClients, target: Target, value: str
+) -> None:
+    url = f"http://{target.address}/echo"
+    for name in ("Authorization", "X-Api-Key"):
+        output = (await http_runner(clients, url, header={name: (value,)}).run()).output
+        assert "s3" not in output
+        assert "xe4" not in output
 
 
 async def test_http_sends_method_headers_and_body(clients: HttpClients, target: Target) -> None:
