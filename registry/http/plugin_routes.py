@@ -70,7 +70,7 @@ class PluginAgent:
         self, agent: AgentFacade, loop: asyncio.AbstractEventLoop, request: ApiRequest
     ) -> None:
         self._agent, self._loop, self._request = agent, loop, request
-        self.config = agent.config
+        self.config, self.token = agent.config, agent.token
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
 

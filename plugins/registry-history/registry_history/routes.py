@@ -8,11 +8,13 @@ from typing import Any, NotRequired, TypedDict
 
 from httpx import AsyncClient, HTTPError, Response
 
+from registry.acl.filtering import FilteringRights
 from registry.client import key_path
 from registry.hooks import HttpRoute, PluginContext
 from registry.http import subjects
-from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
+from registry.http.api import ApiRequest, ApiResponse, HttpError, filter_headers, json_response
 from registry.http.operations import (
+    ACL_HEADERS,
     BYTES,
     BYTES_MEDIA,
     UINT64,
@@ -211,7 +213,7 @@ async def compare(request: ApiRequest) -> ApiResponse:
     """Return the differences between two indexes, for a key or all keys below a prefix."""
     _, store = _store()
     key = _key(request)
-    rights = await request.agent.rights()
+    rights = FilteringRights(await request.agent.rights())
     if not _RECURSE.of(request):
         rights.validate("key", key, "read")
     elif request.agent.config.acl.enable_key_list_policy:
@@ -232,7 +234,10 @@ async def compare(request: ApiRequest) -> ApiResponse:
             page = store.difference(key, from_index, to_index)
     except NotKept as problem:
         raise HttpError(400, str(problem)) from None
-    return json_response(_differences_view(from_index, to_index, page))
+    response = json_response(_differences_view(from_index, to_index, page))
+    if _RECURSE.of(request) and rights.hides_some("key", key):
+        response.headers += filter_headers(request, rights, "key")
+    return response
 
 
 def _differences_view(from_index: int, to_index: int, page: DifferencePage) -> DifferencesView:
@@ -444,7 +449,7 @@ _COMPARE = Operation(
         Parameter("start", "With `recurse`, the key to begin at: `Next` of a page."),
         _LIMIT,
     ),
-    answers=(Answer(DifferencesView),),
+    answers=(Answer(DifferencesView, headers=ACL_HEADERS),),
     refusals=_NO_HISTORY,
 )
 

@@ -86,6 +86,10 @@ async def test_history_shows_only_readable_keys(load: Load) -> None:
         ):
             text = (await agent.ask(token, f"GET {path}")).text
             assert ("open" in text, "payroll" in text) == (True, False)
+        diff = f"GET /v1/history-diff/?recurse&from={index}"
+        for each, header in ((token, "true"), (ROOT, None)):
+            headers = (await agent.ask(each, diff)).headers
+            assert headers.get("X-Consul-Results-Filtered-By-ACLs") == header
 
 
 async def test_appconfig_and_prometheus_read_with_the_token_of_the_request(load: Load) -> None:
