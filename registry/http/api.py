@@ -178,6 +178,10 @@ class ApiRequest(msgspec.Struct, frozen=True):
     #: None if the agent has neither blocked endpoints nor an audit log.
     subjects: Subjects | None = None
 
+    def shows_key(self, name: str | bytes) -> bool:
+        """Whether a list of names may contain the key: `block_endpoints` does not cover it."""
+        return self.subjects is None or self.subjects.allows_key(name)
+
     def declare(self, subjects: Iterable[Subject]) -> None:
         """Name what the request reaches beyond its own path. Raise `HttpError` 403 if blocked."""
         if self.subjects is not None:

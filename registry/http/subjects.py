@@ -28,6 +28,7 @@ def of_key(name: str | bytes, *, is_prefix: bool = False) -> list[Subject]:
     """Return the subjects of a key, or of all values with a prefix.
 
     A list of names is no prefix: otherwise one blocked folder would make all others unreachable.
+    It leaves out the blocked names instead.
     """
     text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
     return [Subject(_KEYS + text, is_prefix)]
@@ -83,6 +84,9 @@ class Subjects:
 
     def allows(self, subjects: Iterable[Subject]) -> bool:
         return not (self._blocked and any(map(self._is_blocked, subjects)))
+
+    def allows_key(self, name: str | bytes) -> bool:
+        return not self._blocked or self.allows(of_key(name))
 
     def _is_blocked(self, subject: Subject) -> bool:
         path = _comparable(subject.path)

@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -92,6 +93,31 @@ def test_a_blocked_part_is_blocked_on_every_way_and_nothing_else_is() -> None:
     with agent_with(http_config={"block_endpoints": PARTS}) as client:
         assert [each for each in TO_BLOCKED_PARTS if not is_blocked(client, each)] == []
         assert [each for each in BESIDE_BLOCKED_PARTS if is_blocked(client, each)] == []
+
+
+def test_lists_of_keys_leave_out_blocked_names() -> None:
+    with agent_with() as client:
+        for key in ("config/pay/x", "config/web/x"):
+            client.kv_put(key, b"")
+        snapshot = client.get("/v1/snapshot").body
+    with agent_with(http_config={"block_endpoints": PARTS}) as client:
+        client.put("/v1/snapshot", body=snapshot)
+        assert client.get("/v1/kv/", {"keys": True}).json() == ["config/web/x"]
+        assert client.get("/v1/kv/", {"keys": True, "separator": "/"}).json() == ["config/"]
+        with closing(HTTPConnection(client.url.removeprefix("http://"), timeout=30)) as connection:
+            connection.request("GET", "/v1/stream?topic=names:")
+            events = b"".join(takewhile(b"event: ready\n".__ne__, connection.getresponse()))
+        assert (b"config/web/x" in events, b"config/pay" in events) == (True, False)
+
+
+def test_a_prepared_query_does_not_reach_a_blocked_service() -> None:
+    with agent_with(http_config={"block_endpoints": PARTS}) as client:
+        for name in ("pay", "web"):
+            client.request(
+                "POST", "/v1/query", json_body={"Name": name, "Service": {"Service": name}}
+            )
+        assert is_blocked(client, "GET /v1/query/pay/execute")
+        assert not is_blocked(client, "GET /v1/query/web/execute")
 
 
 def test_each_endpoint_of_the_ui_and_each_topic_declares_its_subjects() -> None:

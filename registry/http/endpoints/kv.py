@@ -209,7 +209,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     if _KEYS.of(request):
         separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
         names = KvKeys(prefix=key, separator=separator)
-        return await _list(request, names, _key_text, found=not key)
+        return await _list(request, names, _key_text, request.shows_key, found=not key)
     reveals = request.agent.config.acl.enabled
     if _RECURSE.of(request):
         request.declare(subjects.of_key(key, is_prefix=True))
@@ -254,7 +254,12 @@ def entry_response(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiResp
 
 
 async def _list(
-    request: ApiRequest, query: Query, show: Callable[[Any], object], *, found: bool = False
+    request: ApiRequest,
+    query: Query,
+    show: Callable[[Any], object],
+    fits: Callable[[Any], bool] | None = None,
+    *,
+    found: bool = False,
 ) -> ApiResponse:
     """Return the rows as JSON list. An empty list is a 404 unless `found` is set."""
 
@@ -262,7 +267,7 @@ async def _list(
         if not meta.value and not found:
             return empty_response(404, meta)
         response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
-        await set_list(response, meta.value, show)
+        await set_list(response, meta.value, show, fits if request.subjects else None)
         return response
 
     return await request.answer(query, render, takes_pages=True)

@@ -11,6 +11,7 @@ import msgspec
 
 from registry.agent import prepared_queries
 from registry.errors import NoPath
+from registry.http import subjects
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -356,6 +357,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         raise refused_read(NO_PATH.error()) from problem
     meta = ran.meta
     execution: Execution = _found(request, meta)
+    request.declare(subjects.of_service(execution.query.service.service))
     instances = list(execution.instances)
     is_sorted = near or execution.query.service.near
     if ran.failovers or not is_sorted:

@@ -148,6 +148,7 @@ class _Follower:
         #: Only streams with the same scope share reads.
         self._scope = (request.options.datacenter, request.token)
         self._topics = topics
+        self._shows_key = request.shows_key if request.subjects else None
         self._parts = tuple(topic.part for topic in topics)
         #: The last state that was sent completely.
         self._seen = seen
@@ -215,7 +216,7 @@ class _Follower:
         query = topic.kind.everything(topic.name)
 
         def show(items: Iterable[Item]) -> list[bytes]:
-            events = (_change(topic, key, value) for key, value in items)
+            events = (_change(topic, key, value) for key, value in items if self._shows(topic, key))
             return [b"".join(batch) for batch in batches(events, PIECE_BYTES)]
 
         kind = (self._scope, topic.json)
@@ -232,10 +233,18 @@ class _Follower:
 
         def show(items: Iterable[Item]) -> bytes:
             key = key_json(name)
+            if not self._shows(topic, key):
+                return b""
             return _change(topic, key, dict(items).get(key, b"null"))
 
         kind = (self._scope, topic.json, name)
         return await self._shared.get(kind, lambda: self._read(topic, query, show))
+
+    def _shows(self, topic: FollowedTopic, key: bytes) -> bool:
+        """Whether the item with this key (JSON) is sent. A list of names omits blocked keys."""
+        if self._shows_key is None or topic.kind.followed != "prefix":
+            return True
+        return self._shows_key(msgspec.json.decode(key))
 
     async def _read(
         self, topic: FollowedTopic, query: Query, show: Callable[[Iterable[Item]], T]
