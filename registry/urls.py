@@ -25,6 +25,9 @@ _SECRET_PARAMETER = re.compile(
     r"token|secret|passw|signature|(key|pwd)$|(^|[_.\[-])(auth|code|jwt|pass|pw|sig)($|[_.\]-])"
 )
 
+#: Each URL and parameter takes time to judge, so the text after this many is hidden as a whole.
+_JUDGED_MAX = 1024
+
 _PARAMETER = re.compile(r"[?&;#]([\w.%\[\]-]{1,64}+)=")
 _VALUE_IN_URL = re.compile(r"[^&#]*")
 #: In a text, a colon or a comma before a space does not belong to the URL.
@@ -63,11 +66,16 @@ def _without_secrets(
     text: str, value: re.Pattern[str], mask: str, secret_names: Container[str]
 ) -> str:
     if "@" in text:
+        if text.count("://") > _JUDGED_MAX:
+            text = "://".join([*text.split("://", _JUDGED_MAX + 1)[:-1], mask])
         text = _USER_IN_TEXT.sub(rf"\1{mask}@", text)
     if "=" not in text:
         return text
-    parts, done = [], 0
-    for found in _PARAMETER.finditer(text):
+    parts: list[str] = []
+    done = 0
+    for count, found in enumerate(_PARAMETER.finditer(text)):
+        if count == _JUDGED_MAX:
+            return "".join([*parts, text[done : found.end()], mask])
         name, start = unquote(found[1]), found.end()
         if start > done and (
             name in secret_names

@@ -31,6 +31,9 @@ _GZIP_FORMAT = 31  # zlib's `wbits`
 _PLAIN_HEADERS = (("Vary", "Accept-Encoding"),)
 _GZIP_HEADERS = (*_PLAIN_HEADERS, ("Content-Encoding", "gzip"))
 
+#: Later items of `Accept-Encoding` are ignored.
+_CODINGS_MAX = 64
+
 _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
 
 #: Shorter bodies leave in one write, even if they were made in pieces.
@@ -100,7 +103,7 @@ def _format_json(body: bytes, pretty: bool) -> bytes:
 @lru_cache(maxsize=8)
 def accepts_gzip(header: str) -> bool:
     """Whether `Accept-Encoding` lists gzip with a weight above 0. `*` does not count (observed)."""
-    for part in header.lower().split(","):
+    for part in header.lower().split(",")[:_CODINGS_MAX]:
         coding, *parameters = (piece.strip() for piece in part.split(";"))
         if coding == "gzip":
             return _weight(parameters) > 0

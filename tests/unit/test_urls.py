@@ -46,3 +46,15 @@ def test_a_url_alone_and_in_a_text(url: str, shown: str | None) -> None:
 )
 def test_an_invalid_url(url: str) -> None:
     assert "s3" not in shown_url(url)
+
+
+def test_the_text_after_a_thousand_parameters_is_hidden_unread() -> None:
+    most = "http://h/" + "?a=1" * 1024
+    assert with_shown_urls(most) == most
+    assert with_shown_urls(most + "&b=2&token=s3cret") == most + "&b=hidden"
+
+
+def test_the_text_after_a_thousand_urls_is_hidden_unread_if_it_may_have_users() -> None:
+    most = "http://h " * 1024
+    assert with_shown_urls(most * 2) == most * 2
+    assert with_shown_urls(most + "http://me:pw@h a") == most + "http://hidden"
