@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import socket
+import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from http.client import HTTPResponse
@@ -22,6 +23,9 @@ _MOST_HEADERS = "".join(f"X{at}: {'x' * 100}\r\n" for at in range(limits.HEADERS
 _MOST_PARAMETERS = "&".join(f"p{at}={'%1b' * 15}" for at in range(limits.PARAMETERS.maximum))
 
 _ARGUMENT = re.compile(r"\{\w+\}")
+
+#: Repeated, each of these keeps some parser busy: no prefix of the text is invalid.
+_FILLERS = ("1s", "9", "1.", "a:", "a=1,", "${a}", "://a", "?a=", "ä.", "a ", "%41", "/")
 
 #: Room for the path and the other parts of a request.
 _REST_BYTES = 200
@@ -95,6 +99,10 @@ def _head_shapes(path: str) -> Iterator[Shape]:
 def _parameter_shapes(url: str, parameter: Schema) -> Iterator[Shape]:
     name, schema = parameter["name"], parameter["schema"]
     room = limits.URL.maximum - _REST_BYTES
+    if parameter["in"] == "query" and (filler := _filler(schema, url + name)):
+        text = quote(filler)
+        query = f"?{name}={text * (room // len(text))}"
+        yield Shape(f"{filler!r} repeated in {name}", url.partition("?")[0] + query)
     if parameter["in"] == "header":
         yield Shape(f"a long {name}", url, f"{name}: {'a,' * (room // 2)}\r\n")
     elif parameter["in"] == "query" and schema.get("type") == "array":
@@ -121,6 +129,11 @@ def _json_shapes(document: Schema, schema: Schema) -> Iterator[tuple[str, bytes,
     for length in (limits.NAME.maximum, limits.NAME.maximum + 1):
         yield f"names of {length} bytes", _encoded(_filled(document, schema, "n" * length)), ()
     for place, kind, build in _places(document, schema):
+        # The schema does not show each duration: the TTL of a session is a plain text.
+        may_be_duration = place.count(".") == 1 and _takes_text(kind)
+        for filler in sorted({_filler(kind, place), "1s" if may_be_duration else ""} - {""}):
+            text = filler * ((limits.BODY.maximum - _REST_BYTES) // len(filler.encode()))
+            yield f"{filler!r} repeated in {place}", _encoded(build(text)), ()
         if kind.get("type") == "string" and place.count(".") == 1:
             yield f"a long {place}", _encoded(build("a=1\n" * 30_000)), ()
         elif kind.get("type") == "array":
@@ -130,6 +143,18 @@ def _json_shapes(document: Schema, schema: Schema) -> Iterator[tuple[str, bytes,
             )
             yield f"the longest {place}", _encoded(build([item] * count)), ()
             yield f"too long a {place}", _encoded(build([{}] * (most + 1))), too_large
+
+
+def _filler(schema: Schema, place: str) -> str:
+    """Return what to repeat in a text. To save time, most places get one filler or none."""
+    if "pattern" in schema and "examples" in schema:
+        return str(schema["examples"][0])
+    at = zlib.crc32(place.encode()) % (4 * len(_FILLERS))
+    return _FILLERS[at] if at < len(_FILLERS) and _takes_text(schema) else ""
+
+
+def _takes_text(schema: Schema) -> bool:
+    return any(each.get("type", "string") == "string" for each in schema.get("oneOf", [schema]))
 
 
 def _places(document: Schema, schema: Schema, place: str = "") -> Iterator[tuple[str, Schema, Any]]:
