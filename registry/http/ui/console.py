@@ -191,9 +191,10 @@ async def overview(request: ApiRequest) -> OverviewObject:
 
 
 _OTHER_DATACENTER = Refusal(400, "Bad request: ask an agent of that datacenter")
+_OWN_DATACENTER = Parameter("dc", "Only the agent's own datacenter is accepted.")
 
 
-@routes.get("/v1/internal/ui/certificates", _OTHER_DATACENTER)
+@routes.get("/v1/internal/ui/certificates", _OWN_DATACENTER, _OTHER_DATACENTER)
 async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     """List the certificates that have expired or expire soon, the earliest first.
 
@@ -201,7 +202,7 @@ async def certificates(request: ApiRequest) -> list[ExpiryObject]:
     since 1970.
     """
     agent = request.agent
-    if request.query.get("dc") not in (None, "", agent.config.datacenter):
+    if _OWN_DATACENTER.of(request) not in ("", agent.config.datacenter):
         raise _OTHER_DATACENTER.error()
     request.declare(subjects.of_paths("/v1/agent/members", "/v1/catalog/nodes"))
     rights, found = await agent.rights(), announced_expiries(agent.membership.members())
