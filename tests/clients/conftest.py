@@ -21,7 +21,8 @@ from registry.testing.process import AgentProcess
 
 HERE = Path(__file__).parent
 INSTALLED = Path(sys.prefix) / "clients"
-INSTALL_SECONDS = 150
+#: The first build of a Go client takes minutes of CPU, and other tests run beside it.
+INSTALL_SECONDS = 900
 GO_TEST = ("test", "-buildvcs=false", "-c", "-o", "calls", ".")
 #: Error of an old Go version for a module that needs a newer one.
 TOO_OLD = re.compile(r"requires go >=|invalid go version")
@@ -29,6 +30,11 @@ TOO_OLD = re.compile(r"requires go >=|invalid go version")
 NO_NETWORK = re.compile(
     r"dial tcp|i/o timeout|GOPROXY|ECONN|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|Could not transfer artifact"
 )
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """The first test of a client also installs it."""
+    item.add_marker(pytest.mark.timeout(INSTALL_SECONDS + 300), append=False)
 
 
 @pytest.fixture(scope="module")

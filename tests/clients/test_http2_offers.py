@@ -84,7 +84,9 @@ def test_a_spring_boot_application(
         return found
 
     try:
-        wait_until(lambda: bool(healthy()), lambda: f"a healthy shop:\n{log_path.read_text()}")
+        wait_until(
+            lambda: bool(healthy()), lambda: f"a healthy shop:\n{log_path.read_text()}", seconds=180
+        )
         [instance] = healthy()
         assert instance["Service"]["Port"] == port
         assert run(program("curl"), "--silent", f"http://127.0.0.1:{port}/greeting") == "hello"

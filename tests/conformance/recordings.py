@@ -94,7 +94,11 @@ def recordings_for(folder: Path, *rules: Rule) -> list[Recording]:
     recordings = []
     for one in recordings_of(folder):
         excluded = {str(case["name"]): why for case in one.cases if (why := _why_not(case, rules))}
-        kept = tuple(_with_stale_reads(case) for case in one.cases if case["name"] not in excluded)
+        kept = tuple(
+            _with_min_quorum(_with_stale_reads(case))
+            for case in one.cases
+            if case["name"] not in excluded
+        )
         recordings.append(Recording(one.area, kept, excluded))
     return recordings
 
@@ -155,6 +159,18 @@ def _with_stale_reads(case: Case) -> Case:
         body = _expected_body(step)
         if isinstance(body, dict) and "LastContact" in body:
             body["LastContact"] = "<int>"
+    return case
+
+
+def _with_min_quorum(case: Case) -> Case:
+    """Expect the default of three servers that were started with `bootstrap_expect`."""
+    case = copy.deepcopy(case)
+    for step in _steps(case):
+        body, lines = _expected_body(step), _expects(step, "stdout")
+        if isinstance(body, dict) and body.get("MinQuorum") == 0:
+            body["MinQuorum"] = 3
+        if isinstance(lines, list) and "MinQuorum = 0" in lines:
+            lines[lines.index("MinQuorum = 0")] = "MinQuorum = 3"
     return case
 
 
