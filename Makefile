@@ -55,7 +55,8 @@ test: $(VENV)/.test  ## the tests of every package and the recorded conversation
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
 
 test-all: test  ## also browsers, other languages' clients, engines and long cluster tests
-	$(BIN)/python -m pytest $(PYTEST_ARGS) -m slow
+	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone"
+	$(BIN)/python -m pytest -m alone
 
 campaign: $(VENV)/.test  ## a long run with other random values: NAME=crash SCALE=0.1; without NAME, the list
 	@PYTHONPATH=tests $(BIN)/python -m support.campaigns '$(NAME)' '$(SCALE)' $(ARGS)

@@ -40,7 +40,7 @@ from registry.values.catalog import Check, Service
 from support.campaign import IS_LONG, assert_in_time, size
 from support.turns import LoopProbe, fill_store
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
 
 KEYS = size(60_000, 600_000)
 INSTANCES = KEYS // 12

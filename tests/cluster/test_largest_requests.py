@@ -23,7 +23,7 @@ from registry.values import limits
 from support.largest_requests import Shape, costliest_filter, send, shapes_of, tiny_chunks
 from support.packages import PLUGINS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(900)]
 
 MASTER = "5f0c1f0e-9b1d-4c57-8a55-0d3f6c2b7e41"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER, "agent": MASTER}}

@@ -37,7 +37,7 @@ from support.seeds import seed_from
 from support.steady_load import SteadyLoad
 from support.strangers import Stranger, Target, dns, gossip, http, server_port
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.alone]
 
 ROUNDS = size(1, 10)
 SEED = seed_from("REGISTRY_STRANGERS_SEED")

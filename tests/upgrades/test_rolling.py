@@ -109,6 +109,10 @@ class Upgrade:
                 version.install(agent)
                 await asyncio.to_thread(self._start, agent)
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
+            if agent.client is self.client and level_of(version.site) < 6:
+                # These versions do not read `check-states` (operations.md), so report again.
+                report = {"Status": "passing", "Output": "fine"}
+                self.client.put("/v1/agent/check/update/service:web", json_body=report)
             await asyncio.to_thread(self._check, agent)
 
     async def restart_all(self, version: Version) -> None:
