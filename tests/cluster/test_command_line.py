@@ -10,6 +10,8 @@ import pytest
 
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 SERVICE = {"service": {"name": "web", "tags": ["blue"]}}
 
 
@@ -44,7 +46,7 @@ def finished(output: str) -> set[str]:
 def test_exec_on_many_nodes(
     agents: tuple[AgentProcess, AgentProcess], asked: int, filters: list[str], nodes: set[str]
 ) -> None:
-    output = agents[asked].run("exec", "-wait=2s", *filters, "echo hello", status=0 if nodes else 1)
+    output = agents[asked].run("exec", "-wait=2s", *filters, "echo hello", status=0 if nodes else 2)
     assert finished(output) == nodes
     assert set(re.findall(r"    (\w+): hello", output)) == nodes
     assert f"{len(nodes)} / {len(nodes)} node(s) completed" in output

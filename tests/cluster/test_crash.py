@@ -18,6 +18,8 @@ from registry.testing.process import AgentProcess
 from support.campaign import size
 from support.seeds import seed_from
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = size(9, 200)
 SEED = seed_from("REGISTRY_CRASH_SEED")
 WRITERS = 8

@@ -42,6 +42,8 @@ from registry.plugins import collection, guards, lifecycle
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.campaign import assert_in_time
 
+pytestmark = pytest.mark.slow
+
 #: How long a hostile plugin hangs, and how much memory it allocates.
 HANG_S = 60.0
 ALLOCATED_BYTES = 64 << 20

@@ -12,6 +12,8 @@ from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from support.chosen_engine import ClusterOnChosenEngine
 
+pytestmark = pytest.mark.slow
+
 QUICK = {"gossip_interval": "50ms", "probe_interval": "200ms", "probe_timeout": "100ms"}
 
 

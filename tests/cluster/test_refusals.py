@@ -23,6 +23,8 @@ from registry.storage.store import Batch
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 VALUE_BYTES_MAX = 512 * 1024
 
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.shell.disk import DiskLog
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
+
+pytestmark = pytest.mark.slow
 
 #: A command of an unknown later version.
 UNKNOWN = b"\x81\xa4type\xa7kv-sing"

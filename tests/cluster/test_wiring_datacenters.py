@@ -19,6 +19,8 @@ from registry.client import ApiError, Client, Settings
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass(frozen=True)
 class World:

@@ -21,9 +21,10 @@ from registry.testing.process import wait_until
 ROOT = Path(__file__).resolve().parents[2]
 CLUSTER = ROOT / "examples" / "local_cluster" / "cluster.py"
 
-pytestmark = pytest.mark.skipif(
-    sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8 on loopback"),
+]
 
 
 @pytest.fixture(scope="module")
@@ -120,7 +121,6 @@ def test_servers_agree_on_a_leader(cluster: Path) -> None:
     assert (status, states) == (0, ["follower", "follower", "leader"])
 
 
-@pytest.mark.slow
 def test_the_image_is_built_by_pip_alone() -> None:
     if shutil.which("docker") is None:
         pytest.skip("no docker on this machine")

@@ -17,8 +17,6 @@ import pytest
 from registry.testing.process import AgentProcess, wait_until
 from support.packages import install_from, install_registry
 
-pytestmark = pytest.mark.slow
-
 
 class Site:
     """A directory with installed packages, in which programs can run."""

@@ -113,7 +113,6 @@ def test_the_agent_lists_its_targets(agent: AgentProcess, exporter: Stub) -> Non
     assert plugin["Errors"] == []
 
 
-@pytest.mark.slow
 def test_prometheus_scrapes_the_listed_targets(
     agent: AgentProcess, exporter: Stub, prometheus: str
 ) -> None:

@@ -18,6 +18,8 @@ from registry.values.members import MemberStatus
 from support.gossip_network import GossipNetwork
 from support.gossip_profiles import CONSUL_LAN, SERF_LOCAL, Profile
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(5)
 NAMES = [f"n{number}" for number in range(8)]
 TEN = [f"n{number}" for number in range(10)]
@@ -112,7 +114,6 @@ def test_every_event_reaches_every_member_once(seed: int) -> None:
         pytest.param(CONSUL_LAN, 9, id="lan-9"),
     ],
 )
-@pytest.mark.slow
 def test_every_query_reaches_every_member_of_a_small_pool(profile: Profile, count: int) -> None:
     """No mechanism repeats a query that gossip did not deliver, so small pools must not depend on
     chance.

@@ -22,7 +22,7 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 REQUIRE_PROGRAMS = "REGISTRY_REQUIRE_PROGRAMS"
 
 #: Every test in these folders is `slow`.
-SLOW_FOLDERS = ("tests/browser/", "tests/engines/")
+SLOW_FOLDERS = ("tests/browser/", "tests/engines/", "tests/plugins/")
 
 #: Reasons for a skip that no installation removes. Any other reason counts as a missing program.
 ACCEPTED_SKIPS = (
