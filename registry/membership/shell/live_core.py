@@ -62,14 +62,15 @@ class LiveCore:
         self.wake.set()
         return core
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work` beside the loop, or not at all if the loop is not running."""
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
+        """Run `work` beside the loop, and return its task. None if the loop is not running."""
         if self.group is None:
             work.close()
-            return
+            return None
         task = self.group.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def end_tasks(self) -> None:
         """Cancel the spawned tasks, and start no more."""

@@ -55,10 +55,12 @@ class Streams:
     def _accept(
         self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        if self._live.group is None or not self._live.settings.allows(accepted.peer[0]):
-            writer.transport.abort()
+        is_allowed = self._live.settings.allows(accepted.peer[0])
+        if is_allowed and (task := self._live.spawn(self._serve(accepted, reader, writer))):
+            # Not in `_serve`: a task that is cancelled before its start runs no `finally`.
+            task.add_done_callback(lambda _: writer.transport.abort())
         else:
-            self._live.spawn(self._serve(accepted, reader, writer))
+            writer.transport.abort()
 
     async def _serve(
         self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -77,8 +79,6 @@ class Streams:
         except (OSError, TimeoutError, RemoteProtocolError) as problem:
             settings.meter.count("memberlist.tcp.failed")
             log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), problem)
-        finally:
-            writer.transport.abort()
 
     async def _answer(self, request: bytes, writer: asyncio.StreamWriter) -> None:
         if self._serving >= STREAMS_MAX:
