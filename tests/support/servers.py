@@ -23,6 +23,7 @@ from registry.server.members import ServerMember, lone_server, servers_of
 from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
+from registry.state.catalog.queries import ListNodes
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
@@ -154,6 +155,7 @@ class LocalCluster:
             for number in range(count)
         ]
         self.tasks: asyncio.TaskGroup | None = None
+        self._is_settled = False
 
     @property
     def alive(self) -> list[LocalServer]:
@@ -164,7 +166,13 @@ class LocalCluster:
         return [member.address for member in self.members]
 
     async def leader(self) -> LocalServer:
-        """Wait until all running servers agree on a leader, and return it."""
+        """Wait until all running servers agree on a leader, and return it.
+
+        The first call also waits for the first leader's own writes, the last of which registers it.
+        """
+        if not self._is_settled:
+            await until(self._has_a_node, "the first writes of the leader")
+            self._is_settled = True
         await until(lambda: self._agreed() is not None, "a leader that all agree on")
         found = self._agreed()
         assert found is not None
@@ -173,6 +181,9 @@ class LocalCluster:
     async def follower(self) -> LocalServer:
         leader = await self.leader()
         return next(member for member in self.alive if member is not leader)
+
+    def _has_a_node(self) -> bool:
+        return any(ListNodes().run(each.server.machine.reader)[1] for each in self.alive)
 
     def _agreed(self) -> LocalServer | None:
         leaders = [member for member in self.alive if member.driver.is_leader]
