@@ -118,7 +118,10 @@ def max_index(reader: Reader, *names: str) -> int:
 
 
 #: The set of commands that this version knows. Each release with new commands raises it by one.
-FEATURE_LEVEL: Final = 6
+FEATURE_LEVEL: Final = 7
+
+#: From this level on, the state has the fields that Consul added after version 1.8.
+LATER_FIELDS_LEVEL: Final = 7
 
 #: From this level on, a server knows log engines and migrations.
 SEGMENTS_LEVEL: Final = 5
