@@ -44,7 +44,7 @@ def write_config(path: Path, url: str) -> None:
         "retry_join": list(ADDRESSES.values()),
         "retry_interval": "1s",
         "performance": {"raft_multiplier": 1},
-        "ui": True,
+        "ui_config": {"enabled": True},
     }
     path.touch(0o600)  # the URL has the password
     path.write_text(json.dumps(config, indent=2))

@@ -443,7 +443,8 @@ def _make_server(
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
         first_engine=config.first_engine,
-        serves_ui=config.ui and not config.dev_mode,  # a development agent starts empty
+        # A development agent starts empty.
+        serves_ui=config.ui_config.enabled and not config.dev_mode,
     )
     server = Server(
         settings,

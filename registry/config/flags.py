@@ -199,9 +199,11 @@ AGENT_FLAGS = (
         "Storage engine: rocksdict (default), memory (default with -dev), or a plugin's.",
     ),
     _flag("syslog", "Also write the log to syslog.", "enable_syslog"),
-    _flag("ui", "Serve the built-in web UI."),
-    _flag("ui-content-path", "Path of the web UI. Default: /ui/."),
-    _flag("ui-dir", "Serve the web UI from this directory instead.", metavar="path"),
+    _flag("ui", "Serve the built-in web UI.", "ui_config.enabled"),
+    _flag("ui-content-path", "Path of the web UI. Default: /ui/.", "ui_config.content_path"),
+    _flag(
+        "ui-dir", "Serve the web UI from this directory instead.", "ui_config.dir", metavar="path"
+    ),
 )
 
 

@@ -37,6 +37,15 @@ service definition
 services definitions
 watches definitions
 snapshot_agent open
+ui_config.dashboard_url_templates map
+ui_config.metrics_provider string
+ui_config.metrics_provider_files strings
+ui_config.metrics_provider_options_json string
+ui_config.metrics_proxy.base_url string
+ui_config.metrics_proxy.path_allowlist strings
+ui_config.metrics_proxy.add_headers objects
+ui_config.metrics_proxy.add_headers.name string
+ui_config.metrics_proxy.add_headers.value string
 [mesh]
 auto_config.enabled bool
 auto_config.intro_token string

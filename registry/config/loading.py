@@ -32,6 +32,7 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition, Watc
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
+from registry.config.key_table import KEYS
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import validate_host
@@ -238,6 +239,8 @@ def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigErr
         leaves = (*flattened(source.decoded.values), *source.decoded.ignored)
         if any(f"{leaf}.".startswith(f"{problem.field}.") for leaf in leaves):
             return source.located(problem)
+    if (key := KEYS.get(problem.field or "")) and key.old_name:
+        return _located(sources, KeyProblem(key.old_name, str(problem)))
     return problem
 
 

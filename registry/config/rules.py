@@ -203,10 +203,11 @@ def _listeners_unique(config: AgentConfig) -> _Errors:
 
 
 def _ui(config: AgentConfig) -> _Errors:
-    # -dev sets `ui`, so both keys are allowed there.
-    if config.ui and config.ui_dir and not config.dev_mode:
-        yield "ui_dir", "ui and ui_dir cannot be set together; ui serves the built-in files"
-    key, path = "ui_content_path", config.ui_content_path
+    # -dev enables the UI, so both keys are allowed there.
+    if config.ui_config.enabled and config.ui_config.dir and not config.dev_mode:
+        both = "ui_config.enabled (-ui) and ui_config.dir (-ui-dir)"
+        yield "ui_config.dir", f"{both} cannot be set together; the first serves the built-in files"
+    key, path = "ui_config.content_path", config.ui_config.content_path
     if re.fullmatch(r"[A-Za-z0-9/_-]*", path) is None:
         yield key, f'{key} can only contain letters, digits, -, _ and /. received: "{path}"'
     if re.search(r"/v\d+/", ui_path(config)):

@@ -19,7 +19,7 @@ from registry.config.key_table import OLD_NAMES
 from registry.config.merging import merged, nested, overlaid
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import config_warnings, validate_config
-from registry.config.values import DEV_PORTS, DEV_TIMING, Addresses, AgentConfig
+from registry.config.values import DEV_TIMING, DEV_UI, Addresses, AgentConfig
 from registry.errors import ConfigError
 
 #: The tags that the agent adds to `tagged_addresses`, and the fields that they repeat.
@@ -53,7 +53,7 @@ def settle(
     Raises `KeyProblem`, or `ConfigErrors` if several rules are broken.
     """
     values, warnings = _with_new_names(values)
-    base = AgentConfig(dev_mode=True, ports=DEV_PORTS, consul=DEV_TIMING) if dev else AgentConfig()
+    base = AgentConfig(dev_mode=True, ui_config=DEV_UI, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)

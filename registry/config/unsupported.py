@@ -26,6 +26,9 @@ _NO_TLS_BLOCK = (
 )
 _NEVER_DISABLED = "an agent never turns its access control off by itself; remove the key"
 _NO_PROVIDER = "there are no tokens for service providers; use acl.tokens.master"
+_NO_TOPOLOGY = (
+    "they belong to the topology view of the service mesh, which the web UI does not have"
+)
 _ACL_OFF = "access control is off"
 _NO_SINK = "metrics are not sent there; let Prometheus fetch them, or a plugin send them"
 
@@ -57,6 +60,8 @@ WITHOUT_EFFECT = {
     "telemetry.circonus_*": _NO_SINK,
     "telemetry.dogstatsd_*": _NO_SINK,
     "telemetry.stats*_address": _NO_SINK,
+    "ui_config.dashboard_url_templates*": _NO_TOPOLOGY,
+    "ui_config.metrics_*": _NO_TOPOLOGY,
 }
 
 

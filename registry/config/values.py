@@ -253,6 +253,12 @@ class Telemetry(Struct, frozen=True):
     circonus_submission_url: str = ""
 
 
+class UiConfig(Struct, frozen=True):
+    enabled: Annotated[bool, old("ui"), flat("EnableUI")] = False
+    dir: Annotated[str, old("ui_dir"), flat("UIDir")] = ""
+    content_path: Annotated[str, old("ui_content_path"), flat("UIContentPath")] = "/ui/"
+
+
 class UnixSockets(Struct, frozen=True):
     group: str = ""
     mode: str = ""
@@ -387,9 +393,7 @@ class AgentConfig(Struct, frozen=True):
     tagged_addresses: dict[str, str] = field(default_factory=dict)
     telemetry: Telemetry = Telemetry()
     translate_wan_addrs: Annotated[bool, flat("TranslateWANAddrs")] = False
-    ui: bool = False
-    ui_content_path: str = "/ui/"
-    ui_dir: str = ""
+    ui_config: UiConfig = UiConfig()
     unix_sockets: Annotated[UnixSockets, flat("UnixSocket*")] = UnixSockets()
     verify_incoming: bool = False
     verify_incoming_https: bool = False
@@ -473,7 +477,6 @@ _DEV_GOSSIP = {
 #: The keys that -dev sets, in the form of a configuration file. Files and flags override them.
 DEV: dict[str, Any] = {
     "server": True,
-    "ui": True,
     "enable_debug": True,
     "disable_keyring_file": True,
     "disable_anonymous_signature": True,
@@ -484,8 +487,8 @@ DEV: dict[str, Any] = {
     "gossip_wan": _DEV_GOSSIP,
 }
 
-#: Separate from `DEV`, because files cannot set mesh keys.
-DEV_PORTS = Ports(grpc=8502)
+#: Separate from `DEV`, where it would win over the former name in `ui = false`.
+DEV_UI = UiConfig(enabled=True)
 
 #: Timing of -dev, where a single server elects itself.
 DEV_TIMING = Timing(

@@ -9,12 +9,12 @@ _ON_THIS_HOST = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def serves_ui(config: AgentConfig) -> bool:
-    return config.ui or bool(config.ui_dir)
+    return config.ui_config.enabled or bool(config.ui_config.dir)
 
 
 def ui_path(config: AgentConfig) -> str:
-    """Return `ui_content_path` with a slash at both ends."""
-    parts = [part for part in config.ui_content_path.split("/") if part]
+    """Return `ui_config.content_path` with a slash at both ends."""
+    parts = [part for part in config.ui_config.content_path.split("/") if part]
     return f"/{'/'.join(parts or ['ui'])}/"
 
 

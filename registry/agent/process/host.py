@@ -121,8 +121,8 @@ def _files(config: AgentConfig) -> Iterator[KeyProblem]:
 
 
 def _ui(config: AgentConfig) -> Iterator[KeyProblem]:
-    if config.ui_dir and not os.path.isdir(config.ui_dir):
-        yield KeyProblem("ui_dir", f"ui_dir: there is no directory {config.ui_dir}")
+    if (directory := config.ui_config.dir) and not os.path.isdir(directory):
+        yield KeyProblem("ui_config.dir", f"ui_config.dir: there is no directory {directory}")
 
 
 def _path_error(path: str) -> str | None:

@@ -1,10 +1,10 @@
-"""Serves the files of the web UI below `ui_content_path`.
+"""Serves the files of the web UI below `ui_config.content_path`.
 
 The UI is a single page, `index.html`, which renders all views. So the agent returns that page for
 every path that may begin with the name of a datacenter: `/ui/dc1/services/web`.
 
-`registry/ui` has the sources of our UI. `registry/ui/built` has the files that `ui` serves. The
-setting `ui_dir` selects the directory of any other UI. Our UI has a strict Content-Security-Policy.
+`registry/ui` has the sources of our UI. `registry/ui/built` has the files that are served.
+`ui_config.dir` selects the directory of any other UI. Our UI has a strict Content-Security-Policy.
 Other UIs may need scripts in their HTML or calls to other hosts, so they have to set their own
 policy, in a `<meta>` element or with `http_config.response_headers`.
 """
@@ -70,8 +70,8 @@ def routes_of(config: AgentConfig) -> Routes:
 
 class _Files:
     def __init__(self, config: AgentConfig) -> None:
-        self._is_ours = not config.ui_dir
-        self._directory = Path(config.ui_dir or BUILT)
+        self._is_ours = not config.ui_config.dir
+        self._directory = Path(config.ui_config.dir or BUILT)
         self._path = ui_path(config).encode()
 
     async def answer(self, request: ApiRequest) -> ApiResponse:
@@ -97,7 +97,7 @@ class _Files:
         return ApiResponse(200, body, _media_type(name), headers, is_file=True)
 
     def _insert_path(self, page: bytes) -> bytes:
-        """Insert `ui_content_path` into the page."""
+        """Insert `ui_config.content_path` into the page."""
         page = page.replace(_BASE, _BASE.replace(b"/ui/", self._path), 1)
         return _TEMPLATE.sub(lambda m: self._path if m[1] == b"ContentPath" else b"false", page)
 
@@ -112,7 +112,7 @@ class _Files:
             raise HttpError(404, f"The web UI has no file {name}")
         page = self._read(PAGE)
         if page is None:
-            raise HttpError(404, NOT_BUILT if self._is_ours else f"ui_dir has no {PAGE}")
+            raise HttpError(404, NOT_BUILT if self._is_ours else f"ui_config.dir has no {PAGE}")
         return page
 
     def _read(self, name: str) -> bytes | None:

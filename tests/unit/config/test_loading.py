@@ -66,9 +66,9 @@ def test_defaults_of_a_server() -> None:
 def test_development_mode() -> None:
     config = load("-dev").config
     assert config.dev_mode
-    assert (config.server, config.ui, config.enable_debug) == (True, True, True)
+    assert (config.server, config.ui_config.enabled, config.enable_debug) == (True, True, True)
     assert (config.bind_addr, config.advertise_addr) == ("127.0.0.1", "127.0.0.1")
-    assert (config.data_dir, config.log_level, config.ports.grpc) == ("", "DEBUG", 8502)
+    assert (config.data_dir, config.log_level, config.ports.grpc) == ("", "DEBUG", -1)
     assert config.performance.raft_multiplier == 1
     assert config.consul.raft.election_timeout_ns == 52 * MILLISECOND
     assert config.gossip_lan.suspicion_mult == config.gossip_wan.suspicion_mult == 3
@@ -281,27 +281,28 @@ def test_an_unknown_format() -> None:
         ),
         pytest.param(
             [*SERVER, "-ui", "-ui-dir=x"],
-            "command line: ui and ui_dir cannot be set together; ui serves the built-in files",
+            "command line: ui_config.enabled (-ui) and ui_config.dir (-ui-dir) cannot be set"
+            " together; the first serves the built-in files",
             id="two UIs",
         ),
         pytest.param(
             ["-dev", "-ui-content-path=/v1/"],
-            "command line: ui_content_path cannot have 'v[0-9]/'. received: \"/v1/\"",
+            "command line: ui_config.content_path cannot have 'v[0-9]/'. received: \"/v1/\"",
             id="UI over the API",
         ),
         pytest.param(
             ["-dev", "-ui-content-path=v1"],
-            "command line: ui_content_path cannot have 'v[0-9]/'. received: \"v1\"",
+            "command line: ui_config.content_path cannot have 'v[0-9]/'. received: \"v1\"",
             id="UI over the API without slashes",
         ),
         pytest.param(
             ["-dev", "-ui-content-path=/"],
-            "command line: ui_content_path cannot be /: the HTTP API uses that path",
+            "command line: ui_config.content_path cannot be /: the HTTP API uses that path",
             id="UI at the top",
         ),
         pytest.param(
             ["-dev", "-ui-content-path=/a b/"],
-            "command line: ui_content_path can only contain letters, digits, -, _ and /.",
+            "command line: ui_config.content_path can only contain letters, digits, -, _ and /.",
             id="UI path",
         ),
         pytest.param(
@@ -967,7 +968,7 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
         ),
         pytest.param(
             {**AGENT, "ui_dir": "/none/ui"},
-            "ui_dir: there is no directory /none/ui",
+            "ui_config.dir: there is no directory /none/ui",
             id="directory of the web UI",
         ),
         pytest.param(
@@ -1011,7 +1012,7 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
         ("a.json:3", "'ports.http' expected type 'int', got unconvertible type 'string'"),
         ("b.json:1", "invalid config key nope"),
         ("command line", "ports.dns: invalid port 70000"),
-        ("c.hcl:1", "ui_content_path cannot have 'v[0-9]/'. received: \"/v1/\""),
+        ("c.hcl:1", "ui_config.content_path cannot have 'v[0-9]/'. received: \"/v1/\""),
         ("c.hcl:2", "Protocol version '9' too high. Must be in range: [2, 3]"),
         ("a.json:4", "'service.port' expected type 'int', got unconvertible type 'string'"),
         ("c.hcl:3", 'check.ttl: invalid duration: "1": time: missing unit in duration "1"'),

@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.config.values import AgentConfig
+from registry.config.values import AgentConfig, UiConfig
 from registry.hooks import PanelRequest, UiPanel, hookimpl
 from registry.plugins import Plugins, guards, record
 from registry.testing.serving import make_facade, serving
@@ -39,7 +39,9 @@ def panel(**more: Any) -> UiPanel:
 @asynccontextmanager
 async def agent(**plugins: Any) -> AsyncIterator[tuple[Client, Plugins]]:
     """An agent that serves the UI."""
-    async with agent_of(AgentConfig(node_name="node1", ui=True), **plugins) as found:
+    async with agent_of(
+        AgentConfig(node_name="node1", ui_config=UiConfig(enabled=True)), **plugins
+    ) as found:
         yield found
 
 
@@ -186,7 +188,9 @@ async def test_panels_exist_only_with_the_ui() -> None:
 
 
 async def test_panels_are_under_the_path_of_the_ui() -> None:
-    config = AgentConfig(node_name="node1", ui_dir="/srv/ui", ui_content_path="/see/here/")
+    config = AgentConfig(
+        node_name="node1", ui_config=UiConfig(dir="/srv/ui", content_path="/see/here/")
+    )
     async with agent_of(config, mine=Panels(panel())) as (client, _):
         (found,) = (await client.get("/v1/internal/ui/panels")).json()
         assert found["Path"] == "/see/here/panels/mine/it"

@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.config.values import AgentConfig, HttpConfig
+from registry.config.values import AgentConfig, HttpConfig, UiConfig
 from registry.http.ui import files as ui_files
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
@@ -34,7 +34,8 @@ def ours(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @asynccontextmanager
 async def browser(**settings: Any) -> AsyncIterator[httpx.AsyncClient]:
-    config = AgentConfig(node_name="node1", **settings)
+    of_ui = {name: settings.pop(name) for name in UiConfig.__struct_fields__ if name in settings}
+    config = AgentConfig(node_name="node1", ui_config=UiConfig(**of_ui), **settings)
     async with (
         serving(make_facade(config=config)) as server,
         plain_client(f"http://127.0.0.1:{server.port}") as client,
@@ -44,7 +45,7 @@ async def browser(**settings: Any) -> AsyncIterator[httpx.AsyncClient]:
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 async def test_the_root_redirects_to_the_ui(method: str, ours: Path) -> None:
-    async with browser(ui=True, ui_content_path="/see/here") as client:
+    async with browser(enabled=True, content_path="/see/here") as client:
         answer = await client.request(method, "/")
         assert (answer.status_code, answer.headers["Location"]) == (301, "/see/here/")
         assert answer.headers["Cache-Control"] == "no-cache"
@@ -70,7 +71,7 @@ async def test_without_the_ui_there_are_no_files(ours: Path) -> None:
     ],
 )
 async def test_every_view_gets_the_page(path: str, ours: Path) -> None:
-    async with browser(ui=True) as client:
+    async with browser(enabled=True) as client:
         answer = await client.get(f"/ui/{path}")
     assert (answer.status_code, answer.text) == (200, PAGE)
     assert answer.headers["Content-Type"] == "text/html; charset=utf-8"
@@ -83,14 +84,14 @@ async def test_every_view_gets_the_page(path: str, ours: Path) -> None:
     ["assets/gone-Ab12_-xy.js", "assets/", "assets", "favicon.ico", "secret.txt", "assets/a%00b"],
 )
 async def test_a_missing_file_is_404(path: str, ours: Path) -> None:
-    async with browser(ui=True, disable_http_unprintable_char_filter=True) as client:
+    async with browser(enabled=True, disable_http_unprintable_char_filter=True) as client:
         answer = await client.get(f"/ui/{path}")
     assert answer.status_code == 404
     assert "The web UI has no file" in answer.text
 
 
 async def test_files_with_a_hash_in_their_name_are_cached_forever(ours: Path) -> None:
-    async with browser(ui=True) as client:
+    async with browser(enabled=True) as client:
         answer = await client.get("/ui/assets/main-Ab12_-xy.js")
         head = await client.head("/ui/assets/main-Ab12_-xy.js")
     assert answer.text == SCRIPT
@@ -103,7 +104,7 @@ async def test_files_with_a_hash_in_their_name_are_cached_forever(ours: Path) ->
 
 @pytest.mark.parametrize("known", ["{tag}", '"other", {tag}', "*"])
 async def test_an_unchanged_file_is_304(known: str, ours: Path) -> None:
-    async with browser(ui=True) as client:
+    async with browser(enabled=True) as client:
         first = await client.get("/ui/")
         tag = first.headers["ETag"]
         again = await client.get("/ui/dc1/kv", headers={"If-None-Match": known.format(tag=tag)})
@@ -119,7 +120,7 @@ async def test_an_unchanged_file_is_304(known: str, ours: Path) -> None:
 
 
 async def test_the_page_contains_its_base_path(ours: Path) -> None:
-    async with browser(ui=True, ui_content_path="/see/here/") as client:
+    async with browser(enabled=True, content_path="/see/here/") as client:
         page = (await client.get("/see/here/dc1/kv")).text
         assert '<base href="/see/here/">' in page
         assert (await client.get("/see/here/assets/main-Ab12_-xy.js")).status_code == 200
@@ -145,7 +146,7 @@ async def test_no_other_file_is_served(path: str, ours: Path) -> None:
     (ours / "assets" / "folder").symlink_to(ours.parent)
     (ours / "loop.txt").symlink_to("loop.txt")
     os.mkfifo(ours / "pipe.txt")
-    async with browser(ui=True) as client:
+    async with browser(enabled=True) as client:
         answer = await client.send(
             client.build_request("GET", httpx.URL("/", raw_path=f"/ui/{path}".encode())),
             follow_redirects=True,
@@ -158,7 +159,7 @@ async def test_a_missing_build_is_explained(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ui_files, "BUILT", tmp_path / "built")
-    async with browser(ui=True) as client:
+    async with browser(enabled=True) as client:
         answer = await client.get("/ui/")
     assert answer.status_code == 404
     assert answer.text.endswith("Run `make ui`.")
@@ -179,7 +180,7 @@ def foreign(tmp_path: Path) -> Path:
 
 
 async def test_a_custom_ui_directory(foreign: Path) -> None:
-    async with browser(ui_dir=str(foreign)) as client:
+    async with browser(dir=str(foreign)) as client:
         page = await client.get("/ui/some/route")
         assert page.text == (foreign / "index.html").read_text()
         script = await client.get("/ui/static/app.js")
@@ -211,7 +212,7 @@ async def test_consuls_own_ui(tmp_path: Path) -> None:
     (tmp_path / "assets").mkdir()
     (tmp_path / "assets" / "vendor.js").write_text("'{{.ContentPath}}'")
     shown = CONSULS_PAGE.format(path="/see/here/", acls="false", namespaces="false")
-    async with browser(ui_dir=str(tmp_path), ui_content_path="/see/here") as client:
+    async with browser(dir=str(tmp_path), content_path="/see/here") as client:
         for view in "", "dc1/services/web", "dc1/kv/app/settings.json/edit":
             assert (await client.get(f"/see/here/{view}")).text == shown
         assert (await client.get("/see/here/assets/vendor.js")).text == "'{{.ContentPath}}'"
@@ -219,9 +220,7 @@ async def test_consuls_own_ui(tmp_path: Path) -> None:
 
 async def test_the_policy_of_a_custom_ui_is_configurable(foreign: Path) -> None:
     policy = {"Content-Security-Policy": "frame-ancestors https://portal.example.com"}
-    async with browser(
-        ui_dir=str(foreign), http_config=HttpConfig(response_headers=policy)
-    ) as client:
+    async with browser(dir=str(foreign), http_config=HttpConfig(response_headers=policy)) as client:
         answer = await client.get("/ui/")
     assert answer.headers["Content-Security-Policy"] == policy["Content-Security-Policy"]
 
@@ -229,7 +228,7 @@ async def test_the_policy_of_a_custom_ui_is_configurable(foreign: Path) -> None:
 async def test_the_ui_directory_may_be_a_changing_link(foreign: Path) -> None:
     current = foreign.parent / "current"
     current.symlink_to(foreign)
-    async with browser(ui_dir=str(current)) as client:
+    async with browser(dir=str(current)) as client:
         assert (await client.get("/ui/static/app.js")).text == "first"
         second = foreign.parent / "second"
         second.mkdir()
@@ -240,6 +239,6 @@ async def test_the_ui_directory_may_be_a_changing_link(foreign: Path) -> None:
 
 
 async def test_a_directory_without_a_page(tmp_path: Path) -> None:
-    async with browser(ui_dir=str(tmp_path)) as client:
+    async with browser(dir=str(tmp_path)) as client:
         answer = await client.get("/ui/")
-    assert (answer.status_code, answer.text) == (404, "ui_dir has no index.html")
+    assert (answer.status_code, answer.text) == (404, "ui_config.dir has no index.html")
