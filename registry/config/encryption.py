@@ -89,9 +89,6 @@ def auto_encrypt_errors(config: AgentConfig) -> _Errors:
     key = "auto_encrypt.allow_tls"
     if auto.allow_tls and not (config.server and config.cert_file):
         yield key, f"{key} can only be used on a server with cert_file and key_file"
-    for name in ("dns_san", "ip_san"):
-        if getattr(auto, name) and not auto.tls:
-            yield f"auto_encrypt.{name}", f"auto_encrypt.{name} needs auto_encrypt.tls"
     for name in auto.dns_san:
         if error := client_name_error(name, config.domain):
             yield "auto_encrypt.dns_san", f"auto_encrypt.dns_san: {error}"

@@ -13,6 +13,7 @@ import msgspec
 
 from registry.config.decoding import Decoded, decode
 from registry.config.formats import Load, line_of
+from registry.config.key_table import ROOT, Key
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.errors import ConfigError
 
@@ -38,11 +39,21 @@ class ConfigSource(msgspec.Struct, frozen=True):
         line = line_of(self.text, path) if self.text else None
         return f"{self.name}:{line}" if line else self.name
 
+    def written(self) -> dict[str, Any]:
+        """Return the values of its keys by path, without definitions."""
+        return dict(_by_path(self.decoded.values, ROOT)) | self.decoded.ignored
+
     def located(self, problem: ConfigError) -> ConfigError:
         """Return `problem` with the file and line of its key."""
         if problem.file is not None or problem.field is None:
             return problem
         return KeyProblem(problem.field, problem.reason, file=self.locate(problem.field))
+
+
+def _by_path(values: Mapping[str, Any], section: Key) -> Iterator[tuple[str, Any]]:
+    for name, value in values.items():
+        key = section.members[name]
+        yield from _by_path(value, key) if key.kind == "object" else [(key.path, value)]
 
 
 class Unreadable(ConfigError):

@@ -1,13 +1,10 @@
-"""The table of all keys in a configuration file, derived from `registry.config.values`.
+"""All keys of a configuration file, from `registry.config.values` and `key_verdicts`.
 
-Only keys without a field in `AgentConfig` are listed here. Uses of a key:
+Uses of a key:
 
 - core: takes effect.
 - old: the former name of a core key, still accepted.
-- own: timings and build facts that files may contain, but that the program always sets itself.
-- mesh: the service mesh and federation through gateways, which this program does not support;
-  accepted and ignored, with a warning.
-- ent: Consul Enterprise; accepted and ignored, with a warning.
+- ignored: its value never reaches the agent; `registry.config.key_verdicts` says why.
 - none: a field that files cannot set.
 
 Kinds: string, bool, int, uint, float; duration (a string such as "10s"); strings (a list); map (of
@@ -18,98 +15,26 @@ which `registry.config.definition_reader` reads.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, get_args, get_origin
 
 from msgspec import Struct, field
 from msgspec.structs import FieldInfo, fields
 
+from registry.config.key_verdicts import ROWS
 from registry.config.merging import named_section
 from registry.config.values import AgentConfig
 from registry.values.bounds import Unsigned
 
-#: Path and kind of the keys that have no field, by use. The objects above them are implied.
-_WITHOUT_FIELD = """
-[core]
-check definition
-checks definitions
-service definition
-services definitions
-watches definitions
-snapshot_agent open
-ui_config.dashboard_url_templates map
-ui_config.metrics_provider string
-ui_config.metrics_provider_files strings
-ui_config.metrics_provider_options_json string
-ui_config.metrics_proxy.base_url string
-ui_config.metrics_proxy.path_allowlist strings
-ui_config.metrics_proxy.add_headers objects
-ui_config.metrics_proxy.add_headers.name string
-ui_config.metrics_proxy.add_headers.value string
-[mesh]
-auto_config.enabled bool
-auto_config.intro_token string
-auto_config.intro_token_file string
-auto_config.server_addresses strings
-auto_config.dns_sans strings
-auto_config.ip_sans strings
-auto_config.authorization.enabled bool
-auto_config.authorization.static.claim_assertions strings
-auto_config.authorization.static.allow_reuse bool
-auto_config.authorization.static.jwt_supported_algs strings
-auto_config.authorization.static.bound_audiences strings
-auto_config.authorization.static.claim_mappings map
-auto_config.authorization.static.list_claim_mappings map
-auto_config.authorization.static.oidc_discovery_url string
-auto_config.authorization.static.oidc_discovery_ca_cert string
-auto_config.authorization.static.jwks_url string
-auto_config.authorization.static.jwks_ca_cert string
-auto_config.authorization.static.jwt_validation_pub_keys strings
-auto_config.authorization.static.bound_issuer string
-auto_config.authorization.static.expiration_leeway duration
-auto_config.authorization.static.not_before_leeway duration
-auto_config.authorization.static.clock_skew_leeway duration
-config_entries.bootstrap opens
-tls open
-connect.enabled bool
-connect.ca_provider string
-connect.ca_config open
-connect.enable_mesh_gateway_wan_federation bool
-enable_central_service_config bool
-peering.enabled bool
-ports.grpc_tls int
-ports.proxy_min_port int
-ports.proxy_max_port int
-ports.sidecar_min_port int
-ports.sidecar_max_port int
-ports.expose_min_port int
-ports.expose_max_port int
-primary_gateways strings
-primary_gateways_interval duration
-[own]
-connect.test_ca_leaf_root_change_spread duration
-acl_disabled_ttl duration
-revision string
-version string
-version_prerelease string
-[ent]
-acl.tokens.managed_service_provider objects
-acl.tokens.managed_service_provider.accessor_id string
-acl.tokens.managed_service_provider.secret_id string
-acl.msp_disable_bootstrap bool
-autopilot.disable_upgrade_migration bool
-autopilot.redundancy_zone_tag string
-autopilot.upgrade_version_tag string
-dns_config.prefer_namespace bool
-non_voting_server bool
-segment string
-segments objects
-segments.advertise string
-segments.bind string
-segments.name string
-segments.port int
-segments.rpc_listener bool
-"""
+#: The keys that hold definitions, and their kinds.
+_DEFINITIONS = {
+    "check": "definition",
+    "checks": "definitions",
+    "service": "definition",
+    "services": "definitions",
+    "watches": "definitions",
+}
 
 _KINDS: Mapping[Any, str] = {
     str: "string",
@@ -171,17 +96,9 @@ def _derived(section: type[Struct], above: str = "", use: str = "core") -> Itera
                 yield Key(member.path, member.kind, member.use)
 
 
-def _listed() -> Iterator[Key]:
-    for line in _WITHOUT_FIELD.strip().splitlines():
-        if line.startswith("["):
-            use = line.strip("[]")
-        else:
-            path, kind = line.split()
-            yield Key(path, kind, use)
-
-
 def _add(key: Key) -> Key:
-    above, _, name = key.path.rpartition(".")
+    *names, name = re.split(r"\.(?!\d)", key.path)  # `disable_compat_1.9` is one name
+    above = ".".join(names)
     parent = (KEYS.get(above) or _add(Key(above, "object", key.use))) if above else ROOT
     KEYS[key.path] = parent.members[name] = key
     return key
@@ -190,8 +107,13 @@ def _add(key: Key) -> Key:
 #: The whole file as one object, and all keys by path.
 ROOT = Key("", "object", "core")
 KEYS: dict[str, Key] = {}
-for _key in (*_derived(AgentConfig), *_listed()):
+for _key in _derived(AgentConfig):
     _add(_key)
+for _path, _kind in _DEFINITIONS.items():
+    _add(Key(_path, _kind, "core"))
+for _row in ROWS.values():
+    if not _row.switch:  # some have a field, because `DebugConfig` shows it or the agent reads it
+        (KEYS.get(_row.path) or _add(Key(_row.path, _row.kind, ""))).use = "ignored"
 # The type of this section belongs to a lower layer, which does not know the marks.
 KEYS["plugins.settings"].reloads = KEYS["plugins.settings"].is_secret = True
 

@@ -30,6 +30,7 @@ from registry.config.definition_rules import (
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
+from registry.config.findings import Finding, Verdict, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.key_table import KEYS
@@ -37,7 +38,7 @@ from registry.config.merging import flattened, merged, overlaid
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import validate_host
 from registry.config.settling import HostFacts, settle
-from registry.config.unsupported import ignored_key_warnings, keys_without_effect, refused_keys
+from registry.config.unsupported import no_effect_reason, refused_keys
 from registry.config.values import DEV, AgentConfig
 from registry.errors import ConfigError
 from registry.plugins import Plugins
@@ -211,26 +212,30 @@ def _settled(
     """Return the configuration and warnings. Keys that are already in `mistakes` get no second
     error."""
     values: dict[str, Any] = {}
-    written: dict[str, Any] = {}
-    warnings = []
+    ignored: dict[str, Any] = {}
+    warnings: list[str] = []
     for source in sources:
         values = merged(values, source.decoded.values)
-        if source.name != _DEV:
-            written |= flattened(source.decoded.values) | source.decoded.ignored
-        lines = ignored_key_warnings(source.decoded.ignored)
-        warnings += [f"{source.name}: {line}" for line in lines]
+        ignored |= source.decoded.ignored
     # Lets plugin settings be validated even if a rule is broken.
     config = overlaid(_ANY_DEFINITION, {"plugins": values.get("plugins", {})})
     rules = Mistakes()
     with rules.collect():
         config, more = settle(values, host=host, dev=flags.dev)
-        warnings += more + keys_without_effect(written, config)
+        warnings = warning_lines(_without_effect(sources, config)) + more
         validate_host(config)
     known = {problem.field for problem in mistakes.found}
-    for problem in (*rules.found, *refused_keys(written)):
+    for problem in (*rules.found, *refused_keys(ignored)):
         if problem.field not in known:
             mistakes.add(_located(sources, problem))
     return config, warnings
+
+
+def _without_effect(sources: Sequence[ConfigSource], config: AgentConfig) -> Iterator[Finding]:
+    for source in sources:
+        for path, value in source.written().items():
+            if reason := no_effect_reason(path, value, config):
+                yield Finding(Verdict.NO_EFFECT, path, reason, source.locate(path))
 
 
 def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:

@@ -222,12 +222,6 @@ def _at_least(key: str, least: int, config: AgentConfig) -> _Errors:
         yield key, f"{key} cannot be {value}. Must be {bound}"
 
 
-def _above_zero(config: AgentConfig) -> _Errors:
-    for key, value in _values(config, "cache.entry_fetch_max_burst", "cache.entry_fetch_rate"):
-        if value <= 0:
-            yield key, f"{key} must be strictly positive, was: {value}"
-
-
 def _raft_multiplier(config: AgentConfig) -> _Errors:
     key, multiplier = "performance.raft_multiplier", config.performance.raft_multiplier
     if not 1 <= multiplier <= RAFT_MULTIPLIER_MAX:
@@ -372,7 +366,6 @@ _RULES: tuple[_Rule, ...] = (
     partial(_at_least, "storage_cache_mb", 4),
     partial(_at_least, "feature_level_max", 0),
     _held_features,
-    _above_zero,
     _raft_multiplier,
     _protocol,
     _times,
@@ -425,8 +418,6 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
     yield from encryption_warnings(config)
     if config.acl.observes:
         yield 'acl.mode = "observe": rules are NOT enforced; each client can read and change data'
-    if (config.audit.sink or config.audit.filter) and not config.audit.enabled:
-        yield "without effect: audit.sink, audit.filter: audit.enabled is not true"
     yield from dns_warnings("node name", config.node_name)
     for rule in config.telemetry.prefix_filter:
         if rule[:1] not in ("+", "-"):

@@ -21,7 +21,7 @@ from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
 # Marks for annotations. Each sets a field of `key_table.Key`, which explains it.
 RELOADS, SECRET = ("reloads", True), ("is_secret", True)
-CONSTANT, MESH, NO_KEY = ("use", "own"), ("use", "mesh"), ("use", "none")
+NO_KEY = ("use", "none")
 
 
 def old(name: str) -> tuple[str, str]:
@@ -60,7 +60,7 @@ class Acl(Struct, frozen=True):
         bool, old("acl_enable_key_list_policy"), flat("ACLEnableKeyListPolicy")
     ] = False
     tokens: Annotated[Tokens, SECRET] = Tokens()
-    disabled_ttl_ns: Annotated[int, CONSTANT, flat("ACLDisabledTTL")] = 120 * SECOND
+    disabled_ttl_ns: Annotated[int, flat("ACLDisabledTTL")] = 120 * SECOND
     enable_token_persistence: Annotated[bool, flat("ACLEnableTokenPersistence")] = False
 
     # Keys that Consul does not have.
@@ -78,7 +78,7 @@ class Addresses(Struct, frozen=True):
     dns: str = ""
     http: str = ""
     https: str = ""
-    grpc: Annotated[str, MESH] = ""
+    grpc: str = ""
 
 
 class AutoEncrypt(Struct, frozen=True):
@@ -215,7 +215,7 @@ class Ports(Struct, frozen=True):
     dns: Annotated[int, flat("DNSPort")] = 8600
     http: Annotated[int, flat("HTTPPort")] = 8500
     https: Annotated[int, flat("HTTPSPort")] = -1
-    grpc: Annotated[int, MESH, flat("GRPCPort")] = -1
+    grpc: Annotated[int, flat("GRPCPort")] = -1
     serf_lan: Annotated[int, flat("SerfPortLAN")] = 8301
     serf_wan: Annotated[int, flat("SerfPortWAN")] = 8302
     server: Annotated[int, flat("ServerPort")] = 8300
@@ -323,13 +323,13 @@ class AgentConfig(Struct, frozen=True):
     data_dir: str = ""  # "": store nothing (only with dev_mode)
     datacenter: str = "dc1"
     default_query_time_ns: int = 300 * SECOND
-    disable_anonymous_signature: bool = False
+    disable_anonymous_signature: bool = True
     disable_coordinates: bool = False
     disable_host_node_id: bool = True
     disable_http_unprintable_char_filter: bool = False
     disable_keyring_file: bool = False
     disable_remote_exec: bool = True
-    disable_update_check: bool = False
+    disable_update_check: bool = True
     discard_check_output: Annotated[bool, RELOADS] = False
     discovery_max_stale_ns: int = 0
     enable_agent_tls_for_checks: bool = False
@@ -402,14 +402,14 @@ class AgentConfig(Struct, frozen=True):
     verify_server_hostname: bool = False
 
     # Constants that files may contain but cannot change.
-    ae_interval_ns: Annotated[int, CONSTANT, flat("AEInterval")] = MINUTE
-    check_deregister_interval_min_ns: Annotated[int, CONSTANT] = MINUTE
-    check_reap_interval_ns: Annotated[int, CONSTANT] = 30 * SECOND
-    sync_coordinate_interval_min_ns: Annotated[int, CONSTANT] = 15 * SECOND
-    sync_coordinate_rate_target: Annotated[float, CONSTANT] = 64.0
-    segment_limit: Annotated[int, CONSTANT] = 64
-    segment_name_limit: Annotated[int, CONSTANT] = 64
-    consul: Annotated[Timing, CONSTANT] = Timing()
+    ae_interval_ns: Annotated[int, flat("AEInterval")] = MINUTE
+    check_deregister_interval_min_ns: int = MINUTE
+    check_reap_interval_ns: int = 30 * SECOND
+    sync_coordinate_interval_min_ns: int = 15 * SECOND
+    sync_coordinate_rate_target: float = 64.0
+    segment_limit: int = 64
+    segment_name_limit: int = 64
+    consul: Timing = Timing()
 
     # Keys that Consul does not have.
     dev_mode: Annotated[bool, NO_KEY] = False  # -dev
@@ -479,7 +479,6 @@ DEV: dict[str, Any] = {
     "server": True,
     "enable_debug": True,
     "disable_keyring_file": True,
-    "disable_anonymous_signature": True,
     "bind_addr": "127.0.0.1",
     "log_level": "DEBUG",
     "performance": {"raft_multiplier": 1},

@@ -23,7 +23,8 @@ CLOSED = f"http://me:{SECRET}@127.0.0.1:1/?token={SECRET}"
 
 @pytest.fixture(scope="module")
 def agent() -> Iterator[AgentThread]:
-    with agent_thread(config={"ui": True, "telemetry": {"circonus_api_url": CLOSED}}) as started:
+    headers = {"response_headers": {"Report-To": CLOSED}}
+    with agent_thread(config={"ui": True, "http_config": headers}) as started:
         yield started
 
 

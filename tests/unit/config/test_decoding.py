@@ -1,7 +1,5 @@
 """The table of keys, and the validation of one file."""
 
-import itertools
-from collections import Counter
 from typing import Any
 
 import msgspec
@@ -11,7 +9,6 @@ from registry.config import decoding
 from registry.config.key_table import KEYS
 from registry.config.merging import flattened, named_section
 from registry.config.mistakes import KeyProblem, Mistakes
-from registry.config.unsupported import ignored_key_warnings
 from registry.config.values import DEV, AgentConfig
 
 #: A documented key that Consul rejects.
@@ -23,17 +20,6 @@ def decode(mapping: dict[str, Any]) -> decoding.Decoded:
     decoded = decoding.decode(mapping, mistakes)
     mistakes.raise_any()
     return decoded
-
-
-def test_the_table_is_complete() -> None:
-    assert len(KEYS) == 348
-    assert Counter(key.use for key in KEYS.values()) == {
-        "core": 250,
-        "mesh": 47,
-        "ent": 16,
-        "own": 24,
-        "old": 11,
-    }
 
 
 def fields_of(struct: type[msgspec.Struct], above: str = "") -> dict[str, Any]:
@@ -217,7 +203,7 @@ def test_definitions_are_returned_with_their_paths() -> None:
     assert decoded.values == {}
 
 
-def test_mesh_keys_are_ignored_with_a_warning() -> None:
+def test_keys_without_effect_are_kept_apart() -> None:
     decoded = decode(
         {"connect": {"enabled": True, "ca_config": {"a": [{"b": 1}]}}, "ports": {"grpc": 1}}
     )
@@ -227,22 +213,3 @@ def test_mesh_keys_are_ignored_with_a_warning() -> None:
         "connect.ca_config": {"a": {"b": 1}},
         "ports.grpc": 1,
     }
-    (line,) = list(ignored_key_warnings(decoded.ignored))
-    assert line.endswith("ignored: connect.ca_config, connect.enabled, ports.grpc")
-
-
-def test_warnings_name_the_topmost_object_of_enterprise_keys() -> None:
-    mapping = {"segments": [{"name": "x", "port": 1}], "segment": "s"}
-    assert list(ignored_key_warnings(decode(mapping).ignored)) == [
-        f'"{key}" is a Consul Enterprise configuration and will have no effect'
-        for key in ("segment", "segments")
-    ]
-
-
-def test_constants_are_ignored_with_a_warning() -> None:
-    decoded = decode({"ae_interval": "1s", "consul": {"raft": {"election_timeout": "1s"}}})
-    assert decoded.values == {}
-    assert list(itertools.chain(decoded.ignored)) == ["ae_interval", "consul.raft.election_timeout"]
-    assert list(ignored_key_warnings(decoded.ignored)) == [
-        "constants of the program cannot be changed: ae_interval, consul.raft.election_timeout"
-    ]

@@ -28,17 +28,18 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
 from registry.config.flags import AgentFlags
 from registry.config.key_table import KEYS, OLD_NAMES, Key
+from registry.config.key_verdicts import ROWS
 from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
 from registry.config.settling import HostFacts
-from registry.config.unsupported import REFUSED as REFUSED_KEYS
 from registry.config.web_ui import serves_ui
 from registry.dns.rules import Rules
-from registry.errors import ConfigError
 from support.authorities import FileAuthority
 
 TESTS = Path(__file__).parents[2]
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))
+
+REFUSED_KEYS = {row.path for row in ROWS.values() if row.is_refused}
 
 METRICS = Metrics(prefix="x", host="", filters=(), filter_default=True)
 
@@ -60,7 +61,6 @@ BY_KIND: dict[str, Any] = {
 SAMPLES: dict[str, Any] = {
     "acl.default_policy": "deny",
     "acl.down_policy": "deny",
-    "acl.tokens.managed_service_provider": [{"accessor_id": "x"}],
     "acl_default_policy": "deny",
     "acl_down_policy": "deny",
     "addresses.dns": "127.0.0.2",
@@ -76,7 +76,6 @@ SAMPLES: dict[str, Any] = {
     "check": {"name": "x", "ttl": "1s"},
     "checks": [{"name": "x", "ttl": "1s"}],
     "client_addr": "127.0.0.2",
-    "disable_host_node_id": False,
     "enable_agent_tls_for_checks": False,
     "dns_config.enable_additional_node_meta_txt": False,
     "feature_level_max": 4,
@@ -86,7 +85,6 @@ SAMPLES: dict[str, Any] = {
     "raft_protocol": 2,
     "reconnect_timeout": "9h",
     "reconnect_timeout_wan": "9h",
-    "segments": [{"name": "x"}],
     "serf_lan": "127.0.0.2",
     "serf_lan_allowed_cidrs": ["10.0.0.0/8"],
     "serf_wan": "127.0.0.2",
@@ -322,16 +320,10 @@ SHOWN = {key for keys in SHOWN_BY.values() for key in keys.split()}
 
 @pytest.mark.parametrize("key", keys_to_test(), ids=lambda key: key.path)
 def test_a_key_has_an_effect_or_a_message(key: Key) -> None:
-    if key.path in SHOWN:
-        return  # `test_the_tests_of_effects_exist` covers these
-    values = setting(key, SAMPLES.get(key.path, BY_KIND.get(key.kind, True)))
-    if key.path in REFUSED_KEYS:
-        with pytest.raises(ConfigError, match=f"command line: {key.path}: "):
-            load(values)
-        return
-    loaded = load(values)
-    topmost = f'"{key.path.partition(".")[0]}"'
-    if not any(key.path in line or topmost in line for line in loaded.warnings):
+    if key.path in SHOWN or key.use == "ignored":
+        return  # `test_the_tests_of_effects_exist` and test_key_verdicts.py cover these
+    loaded = load(setting(key, SAMPLES.get(key.path, BY_KIND.get(key.kind, True))))
+    if not any(key.path in line for line in loaded.warnings):
         assert parts(loaded) != parts(load({})), f"{key.path} changes nothing, without a warning"
 
 
@@ -341,6 +333,12 @@ SECURITY_KEYS = (
     *("*_file", "ca_path", "server_name", "disable_remote_exec"),
     *("http_config.allow_write_http_from", "http_config.block_endpoints"),
 )
+#: Keys among them whose absence leaves nothing open.
+HARMLESS = {
+    *("acl.disabled_ttl", "acl_disabled_ttl", "acl_enforce_version_8"),
+    *("acl.tokens.managed_service_provider", "audit.rpc_enabled", "limits.rpc_client_timeout"),
+    *(path for path in ROWS if path.startswith("auto_config.")),  # if not enabled
+}
 
 
 @pytest.mark.parametrize("pattern", SECURITY_KEYS)
@@ -348,7 +346,7 @@ def test_a_security_key_has_a_tested_effect_or_is_refused(pattern: str) -> None:
     """A warning, or a changed setting, is not enough for these keys."""
     keys = [key.path for key in keys_to_test() if fnmatchcase(key.path, pattern)]
     assert keys
-    assert {OLD_NAMES.get(key, key) for key in keys} - SHOWN - REFUSED_KEYS.keys() == set()
+    assert {OLD_NAMES.get(key, key) for key in keys} - SHOWN - REFUSED_KEYS - HARMLESS == set()
 
 
 @pytest.mark.parametrize(("old", "new"), OLD_NAMES.items())
@@ -368,9 +366,3 @@ def test_the_tests_of_effects_exist(name: str) -> None:
     for key in SHOWN_BY[name].split():
         assert key in {each.path for each in keys_to_test()}
         assert key.rpartition(".")[2] in text
-
-
-@pytest.mark.parametrize("key", [key for key in REFUSED_KEYS if KEYS[key].kind == "bool"])
-def test_a_disabled_protection_is_accepted(key: str) -> None:
-    values = setting(KEYS[key], False)
-    assert load(values).config.acl.enabled is False

@@ -427,11 +427,6 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
         ),
         pytest.param('reconnect_timeout = "1h"', "reconnect_timeout must be >= 8h", id="reconnect"),
         pytest.param(
-            "cache { entry_fetch_rate = 0 }",
-            "cache.entry_fetch_rate must be strictly positive",
-            id="cache",
-        ),
-        pytest.param(
             "autopilot { max_trailing_logs = -1 }",
             "max_trailing_logs cannot be -1. Must be greater than or equal to zero",
             id="autopilot",
@@ -647,12 +642,12 @@ def test_expecting_one_server_means_bootstrap() -> None:
         ),
         pytest.param(
             ["-dev", "-grpc-port=1"],
-            "command line: service mesh configuration is accepted and ignored: ports.grpc",
+            "command line: without effect: ports.grpc: no gRPC port is opened",
             id="mesh",
         ),
         pytest.param(
             ["-dev", "-segment=x"],
-            'command line: "segment" is a Consul Enterprise',
+            "command line: without effect: segment: network segments are a feature of Consul",
             id="commercial",
         ),
         pytest.param(

@@ -109,7 +109,7 @@ def test_the_keys_of_the_topology_view_are_named_without_their_values() -> None:
     }"""
     [warning] = load_config(["-dev", f"-hcl={text}"]).warnings
     assert warning == (
-        "without effect: ui_config.dashboard_url_templates.service, ui_config.metrics_provider,"
-        " ui_config.metrics_proxy.add_headers: they belong to the topology view of the service"
+        "-hcl:2: without effect: ui_config.metrics_provider, ui_config.metrics_proxy.add_headers,"
+        " ui_config.dashboard_url_templates: they belong to the topology view of the service"
         " mesh, which the web UI does not have"
     )
