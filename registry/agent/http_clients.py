@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from registry.agent.output import OutputTail
-from registry.config.tls import load_authorities
+from registry.config.tls import issued_file, load_authorities
 from registry.config.values import AgentConfig
 from registry.urls import INVALID_URL, with_shown_urls
 
@@ -37,11 +37,17 @@ class ClientTls(msgspec.Struct, frozen=True):
     ca_path: str = ""
     cert_file: str = ""
     key_file: str = ""
+    is_issued: bool = False  # by `auto_encrypt`, so the file is missing at first
 
 
 def client_tls(config: AgentConfig) -> ClientTls | None:
-    files = ClientTls(config.ca_file, config.ca_path, config.cert_file, config.key_file)
-    return files if config.enable_agent_tls_for_checks else None
+    """Checks use the files of the port between agents, as in Consul."""
+    if not config.enable_agent_tls_for_checks:
+        return None
+    rpc = config.tls.internal_rpc
+    if config.auto_encrypt.tls:
+        return ClientTls(rpc.ca_file, rpc.ca_path, str(issued_file(config)), is_issued=True)
+    return ClientTls(rpc.ca_file, rpc.ca_path, rpc.cert_file, rpc.key_file)
 
 
 class HttpClients:
@@ -105,11 +111,12 @@ class HttpClients:
         tls = self._tls or ClientTls()
         if tls.ca_file or tls.ca_path:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # it may be an intermediate
             load_authorities(context, tls.ca_file)
             load_authorities(context, tls.ca_path)
         else:
             context = ssl.create_default_context()
-        if tls.cert_file:
+        if tls.cert_file and (not tls.is_issued or os.path.exists(tls.cert_file)):
             context.load_cert_chain(tls.cert_file, tls.key_file or None)
         if not verify:
             context.check_hostname = False

@@ -287,6 +287,10 @@ class AgentNode:
             for face in faces:
                 face.configure(facade)
 
+        def on_certificate() -> None:
+            local.reconfigure(facade.config)
+            on_config()
+
         def on_plugins() -> None:
             role.use_plugins(self.plugins)
             metrics_feed.replace(self._metrics_sinks())
@@ -317,7 +321,7 @@ class AgentNode:
                 tasks += [group.create_task(face.run()) for face in faces]
                 tasks.append(group.create_task(metrics_feed.run()))
                 if config.auto_encrypt.tls:
-                    tasks.append(group.create_task(role.keep_certificate(facade, on_config)))
+                    tasks.append(group.create_task(role.keep_certificate(facade, on_certificate)))
                 if not config.disable_coordinates:
                     tasks.append(group.create_task(self._coordinates(own, pools).run()))
                 if not config.disable_remote_exec:

@@ -494,7 +494,7 @@ def _add_acl_duties(server: Server, gate: Gate, config: AgentConfig, data_dir: P
     ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns) / SECOND
     settings = AclSettings(
         primary=config.primary_datacenter,
-        master_secret=acl.tokens.master,
+        master_secret=acl.tokens.initial_management,
         data_dir=data_dir,
         replicates_tokens=acl.enable_token_replication,
         down_policy=acl.down_policy,

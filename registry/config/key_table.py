@@ -24,7 +24,7 @@ from msgspec.structs import FieldInfo, fields
 
 from registry.config.key_verdicts import ROWS
 from registry.config.merging import named_section
-from registry.config.values import AgentConfig
+from registry.config.values import OLD_TLS_NAMES, AgentConfig
 from registry.values.bounds import Unsigned
 
 #: The keys that hold definitions, and their kinds.
@@ -58,7 +58,7 @@ class Key(Struct):
     attribute: str = ""  # the path of its field in `AgentConfig`, if it has one
     reloads: bool = False  # takes effect without a restart (compatibility.md, section 4.3)
     is_secret: bool = False  # reports of reloads must not show its value
-    old_name: str = ""
+    old_names: tuple[str, ...] = ()
     flat_name: str = ""
 
 
@@ -87,8 +87,9 @@ def _derived(section: type[Struct], above: str = "", use: str = "core") -> Itera
         key = Key(attribute.removesuffix("_ns"), kind_of(each), attribute=attribute, **stated)
         if key.use != "none":
             yield key
-        if key.old_name:
-            yield Key(key.old_name, key.kind, "old")
+        if key.path in OLD_TLS_NAMES:
+            key.old_names = (OLD_TLS_NAMES[key.path],)
+        yield from (Key(name, key.kind, "old") for name in key.old_names)
         if key.kind == "object":
             yield from _derived(hint, f"{attribute}.", key.use)
         elif key.kind == "objects-by-name":
@@ -117,5 +118,5 @@ for _row in ROWS.values():
 # The type of this section belongs to a lower layer, which does not know the marks.
 KEYS["plugins.settings"].reloads = KEYS["plugins.settings"].is_secret = True
 
-#: Former names and the keys that replace them. If both are set, the new name wins.
-OLD_NAMES = dict(sorted((key.old_name, key.path) for key in KEYS.values() if key.old_name))
+#: Former names and the keys that replace them. If a file sets both, the new name wins.
+OLD_NAMES = dict(sorted((old, key.path) for key in KEYS.values() for old in key.old_names))

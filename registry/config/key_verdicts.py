@@ -27,9 +27,6 @@ agent its token and the gossip key
     auto_config.enabled  bool
 refused: the bootstrap cannot be turned off; set acl.tokens.initial_management, which closes it
     acl.msp_disable_bootstrap  bool
-refused: this block is not read; write ca_file, cert_file, key_file, verify_incoming, \
-verify_outgoing, verify_server_hostname and tls_min_version at the top level
-    tls  open
 
 no effect without acl.enabled: access control is off, so nothing is denied; set acl.enabled = true
     acl
@@ -68,6 +65,22 @@ no effect: no gRPC port is opened; it serves the service mesh and cluster peerin
     performance.grpc_keepalive_timeout  duration
     ports.grpc  int
     ports.grpc_tls  int
+    tls.defaults.use_auto_cert  bool
+    tls.https.use_auto_cert  bool
+    tls.internal_rpc.use_auto_cert  bool
+    tls.grpc.ca_file  string
+    tls.grpc.ca_path  string
+    tls.grpc.cert_file  string
+    tls.grpc.key_file  string
+    tls.grpc.tls_cipher_suites  string
+    tls.grpc.tls_min_version  string
+    tls.grpc.use_auto_cert  bool
+    tls.grpc.verify_incoming  bool
+    tls.grpc.verify_outgoing  bool
+no effect: watches run inside the agent, and do not call its HTTPS API
+    tls.https.verify_outgoing  bool
+no effect: agents know a server by the name server.DC.DOMAIN in its certificate
+    server_name  string
 no effect: there are no mesh gateways; join datacenters with retry_join_wan
     connect.enable_mesh_gateway_wan_federation  bool
     primary_gateways  strings

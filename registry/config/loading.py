@@ -8,9 +8,11 @@ merged and the result is validated. A failed load changes nothing.
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
+from itertools import product
 from pathlib import Path
 from typing import Any, Literal
 
@@ -33,7 +35,7 @@ from registry.config.files import ConfigSource, Unreadable, read_paths, read_sou
 from registry.config.findings import Finding, Verdict, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
-from registry.config.key_table import KEYS
+from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import validate_host
@@ -215,14 +217,16 @@ def _settled(
     ignored: dict[str, Any] = {}
     warnings: list[str] = []
     for source in sources:
-        values = merged(values, source.decoded.values)
+        renamed, former_names = with_new_names(source.decoded.values)
+        values = merged(values, renamed)
+        warnings += [line for line in former_names if line not in warnings]
         ignored |= source.decoded.ignored
     # Lets plugin settings be validated even if a rule is broken.
     config = overlaid(_ANY_DEFINITION, {"plugins": values.get("plugins", {})})
     rules = Mistakes()
     with rules.collect():
         config, more = settle(values, host=host, dev=flags.dev)
-        warnings = warning_lines(_without_effect(sources, config)) + more
+        warnings += warning_lines(_without_effect(sources, config)) + more
         validate_host(config)
     known = {problem.field for problem in mistakes.found}
     for problem in (*rules.found, *refused_keys(ignored)):
@@ -239,13 +243,20 @@ def _without_effect(sources: Sequence[ConfigSource], config: AgentConfig) -> Ite
 
 
 def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
-    """Return `problem` with the file and line of the last source that sets its key."""
-    for source in reversed(sources):
-        leaves = (*flattened(source.decoded.values), *source.decoded.ignored)
-        if any(f"{leaf}.".startswith(f"{problem.field}.") for leaf in leaves):
-            return source.located(problem)
-    if (key := KEYS.get(problem.field or "")) and key.old_name:
-        return _located(sources, KeyProblem(key.old_name, str(problem)))
+    """Return `problem` with the file and line of the last source that sets its key.
+
+    A reason that begins with the key gets the name that this source uses.
+    """
+    path = problem.field or ""
+    for names in spellings(path):
+        for source, name in product(reversed(sources), names):
+            leaves = (*flattened(source.decoded.values), *source.decoded.ignored)
+            if not any(f"{leaf}.".startswith(f"{name}.") for leaf in leaves):
+                continue
+            if name == path:
+                return source.located(problem)
+            reason = re.sub(rf"^{re.escape(path)}\b", name, problem.reason)
+            return source.located(KeyProblem(name, reason))
     return problem
 
 

@@ -27,8 +27,8 @@ ChangeOutcome = Literal["applied", "needs restart", "ignored"]
 
 RELOADABLE = tuple(key.attribute for key in KEYS.values() if key.reloads)
 _SECRET = tuple(key.attribute for key in KEYS.values() if key.is_secret)
-#: These follow from other keys, so a change of them would be reported twice.
-_FILLED_IN = tuple(f"tagged_addresses.{tag}" for tag in OWN_ADDRESSES)
+#: These repeat other keys, so a change of them would be reported twice.
+_FILLED_IN = ("tls.defaults", *(f"tagged_addresses.{tag}" for tag in OWN_ADDRESSES))
 
 
 class ReloadItem(msgspec.Struct, frozen=True, rename="pascal"):

@@ -21,14 +21,13 @@ from msgspec.structs import asdict
 from registry.config.definition_rules import dns_warnings
 from registry.config.encryption import (
     auto_encrypt_errors,
-    certificate_name_errors,
     encryption_warnings,
     tls_errors,
 )
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
 from registry.config.mistakes import KeyProblem, Mistakes
-from registry.config.tls import VERSIONS, server_context
+from registry.config.tls import tls_warnings, validate_files, version_errors
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable
@@ -66,8 +65,7 @@ def validate_host(config: AgentConfig) -> None:
     """Validate what the configuration refers to on this host: the data directory and TLS files."""
     mistakes = _broken(config, _foreign_data, _secrets_file)
     with mistakes.collect():
-        server_context(config)
-        _broken(config, certificate_name_errors).raise_any()
+        validate_files(config)
     mistakes.raise_any()
 
 
@@ -260,7 +258,6 @@ def _choices(config: AgentConfig) -> _Errors:
         ("acl.default_policy", config.acl.default_policy, policies),
         ("acl.mode", config.acl.mode, ("enforce", "observe")),
         ("acl.down_policy", config.acl.down_policy, (*policies, "extend-cache", "async-cache")),
-        ("tls_min_version", config.tls_min_version, ("", *VERSIONS)),
         ("syslog_facility", config.syslog_facility.upper(), SYSLOG_FACILITIES),
     ):
         if value not in choices:
@@ -376,6 +373,7 @@ _RULES: tuple[_Rule, ...] = (
     _alt_domain,
     _prefix_filter,
     _socket_mode,
+    version_errors,
     tls_errors,
     auto_encrypt_errors,
     _limits,
@@ -391,8 +389,9 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
     """Yield the warnings about a valid configuration."""
     expect = config.bootstrap_expect
     is_primary = config.server and config.primary_datacenter == config.datacenter
-    if config.acl.enabled and config.acl.tokens.master and not is_primary:
-        yield "without effect: acl.tokens.master: only servers of the primary datacenter use it"
+    if config.acl.enabled and config.acl.tokens.initial_management and not is_primary:
+        key = "acl.tokens.initial_management"
+        yield f"without effect: {key}: only servers of the primary datacenter use it"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
     if held := config.feature_level_max:
@@ -415,6 +414,7 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
             "enable_script_checks without ACLs and without allow_write_http_from lets every client"
             " that reaches the HTTP port run programs here; use enable_local_script_checks"
         )
+    yield from tls_warnings(config)
     yield from encryption_warnings(config)
     if config.acl.observes:
         yield 'acl.mode = "observe": rules are NOT enforced; each client can read and change data'

@@ -1,7 +1,7 @@
 """Converts merged keys to the final `AgentConfig`.
 
-It replaces former key names, expands templates in addresses, fills in values that depend on the
-mode, on other keys or on the machine, and then applies the rules of `registry.config.rules`.
+It expands templates in addresses, fills in values that depend on the mode, on other keys or on the
+machine, and then applies the rules of `registry.config.rules`.
 """
 
 from __future__ import annotations
@@ -15,11 +15,10 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
-from registry.config.key_table import OLD_NAMES
-from registry.config.merging import merged, nested, overlaid
+from registry.config.merging import merged, overlaid
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import config_warnings, validate_config
-from registry.config.values import DEV_TIMING, DEV_UI, Addresses, AgentConfig
+from registry.config.values import DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
 
 #: The tags that the agent adds to `tagged_addresses`, and the fields that they repeat.
@@ -30,11 +29,6 @@ OWN_ADDRESSES = {
     "wan": "advertise_addr_wan",
     "wan_ipv4": "advertise_addr_wan_ipv4",
     "wan_ipv6": "advertise_addr_wan_ipv6",
-}
-#: Former names that also turn on a switch.
-_IMPLIED = {
-    "acl_datacenter": "acl.enabled",
-    "acl_replication_token": "acl.enable_token_replication",
 }
 
 
@@ -52,8 +46,8 @@ def settle(
 
     Raises `KeyProblem`, or `ConfigErrors` if several rules are broken.
     """
-    values, warnings = _with_new_names(values)
-    base = AgentConfig(dev_mode=True, ui_config=DEV_UI, consul=DEV_TIMING) if dev else AgentConfig()
+    values, warnings = with_tls_defaults(values), list[str]()
+    base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
@@ -86,16 +80,10 @@ def _with_other_errors(
     return mistakes.error
 
 
-def _with_new_names(values: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """Return `values` with former key names replaced, and a warning for each."""
-    result, warnings = dict(values), []
-    for old, new in OLD_NAMES.items():
-        if old in result:
-            warnings.append(f"the key {old} is a former name: write {new} instead")
-            if result[old] and old in _IMPLIED:
-                result = merged(nested(_IMPLIED[old], True), result)
-            result = merged(nested(new, result.pop(old)), result)
-    return result, warnings
+def with_tls_defaults(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Give each listener the keys of `tls.defaults` that it does not set itself."""
+    defaults = values.get("tls", {}).get("defaults", {})
+    return merged({"tls": {"https": defaults, "internal_rpc": defaults}}, values)
 
 
 def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: str) -> AgentConfig:
@@ -108,6 +96,8 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
     has_min_quorum = "min_quorum" in given.get("autopilot", ())
     expected = config.bootstrap_expect if config.bootstrap_expect > 1 else 0
     min_quorum = config.autopilot.min_quorum if has_min_quorum else expected
+    rpc = config.tls.internal_rpc
+    verifies_servers = rpc.verify_outgoing or rpc.verify_server_hostname
     return replace(
         config,
         autopilot=replace(config.autopilot, min_quorum=min_quorum),
@@ -115,12 +105,12 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
         leave_on_terminate=given.get("leave_on_terminate", not config.server),
         skip_leave_on_interrupt=given.get("skip_leave_on_interrupt", config.server),
         enable_local_script_checks=local_scripts,
-        verify_outgoing=config.verify_outgoing or config.verify_server_hostname,
+        tls=replace(config.tls, internal_rpc=replace(rpc, verify_outgoing=verifies_servers)),
         limits=replace(config.limits, txn_max_req_len=largest),
         datacenter=config.datacenter.lower(),
         primary_datacenter=(given.get("primary_datacenter") or config.datacenter).lower(),
         node_name=node_name,
-        server_name=config.server_name or node_name,
+        server_name=node_name,
         node_id=config.node_id.lower(),
     )
 

@@ -8,35 +8,70 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 from registry.config.mistakes import KeyProblem
-from registry.config.values import AgentConfig
+from registry.config.values import AgentConfig, ListenerTls, Tls
 
-VERSIONS = {
-    "tls10": ssl.TLSVersion.TLSv1,
-    "tls11": ssl.TLSVersion.TLSv1_1,
-    "tls12": ssl.TLSVersion.TLSv1_2,
-    "tls13": ssl.TLSVersion.TLSv1_3,
-}
+Listener = Literal["https", "internal_rpc"]
+LISTENERS: tuple[Listener, ...] = ("internal_rpc", "https")
+
+#: The names of `tls_min_version`. All but those of TLS 1.3 mean 1.2, the oldest that is offered.
+_TLS_1_3 = ("TLSv1_3", "tls13")
+_OUTDATED = ("TLSv1_0", "TLSv1_1", "tls10", "tls11")
+_VERSIONS = ("", "TLS_AUTO", "TLSv1_2", "tls12", *_TLS_1_3, *_OUTDATED)
+
+#: Parts of the names of broken cipher suites, which old files list and OpenSSL no longer has.
+_BROKEN_CIPHERS = ("_3DES_", "_RC4_")
+
+
+def listeners(config: AgentConfig) -> Iterator[tuple[str, ListenerTls]]:
+    """Yield the path and the settings of each listener."""
+    return ((f"tls.{name}", getattr(config.tls, name)) for name in LISTENERS)
+
+
+def version_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
+    """Yield each `tls_min_version` that names no version, with the error."""
+    for path, settings in listeners(config):
+        if (name := settings.tls_min_version) not in _VERSIONS:
+            key = f"{path}.tls_min_version"
+            yield key, f"{key}: {name!r} is not one of TLSv1_0, TLSv1_1, TLSv1_2, TLSv1_3, TLS_AUTO"
+
+
+def tls_warnings(config: AgentConfig) -> Iterator[str]:
+    """Yield a warning for configured versions and cipher suites that are not offered."""
+    both = [settings for _, settings in listeners(config)]
+    if any(each.tls_min_version in _OUTDATED for each in both):
+        yield "tls_min_version: TLS 1.0 and 1.1 are not offered; clients need TLS 1.2 or 1.3"
+    if broken := sorted({name for each in both for name in _suites(each) if _is_broken(name)}):
+        yield f"tls_cipher_suites: these are broken, and not offered: {', '.join(broken)}"
+    if any(_suites(each) and each.tls_min_version in _TLS_1_3 for each in both):
+        yield "tls_cipher_suites has no effect on a listener that requires TLS 1.3"
+
+
+def validate_files(config: AgentConfig) -> None:
+    """Raise `KeyProblem` if a listener cannot use its files or cipher suites."""
+    for name in LISTENERS:
+        if getattr(config.tls, name) != getattr(Tls(), name):
+            accepting_context(config, name, verifies=False)
 
 
 def server_context(config: AgentConfig) -> ssl.SSLContext:
     """Return the context of the HTTPS API."""
-    verifies = config.verify_incoming or config.verify_incoming_https
-    return accepting_context(config, verifies=verifies)
+    return accepting_context(config, "https", verifies=config.tls.https.verify_incoming)
 
 
 def accepting_context(
-    config: AgentConfig, *, verifies: bool, authority: str | None = None
+    config: AgentConfig, listener: Listener, *, verifies: bool, authority: str | None = None
 ) -> ssl.SSLContext:
     """Return the context of a listener. With `verifies`, callers need a certificate.
 
     `authority` is a certificate in PEM form to trust instead of `ca_file` and `ca_path`.
     """
-    context = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config, authority)
+    context = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config, listener, authority)
     if not config.tls_prefer_server_cipher_suites:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     if verifies:
@@ -47,11 +82,11 @@ def accepting_context(
     return context
 
 
-def dialling_context(config: AgentConfig) -> ssl.SSLContext:
-    """Return the context for connections to servers. The caller checks the server's name."""
+def dialling_context(config: AgentConfig, listener: Listener = "internal_rpc") -> ssl.SSLContext:
+    """Return the context for connections to such a listener. The caller checks the peer's name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    return _context(context, config)
+    return _context(context, config, listener)
 
 
 def issued_file(config: AgentConfig) -> Path:
@@ -59,47 +94,61 @@ def issued_file(config: AgentConfig) -> Path:
     return Path(config.data_dir, "auto_encrypt", "agent.pem")
 
 
+def uses_issued(config: AgentConfig, listener: Listener) -> bool:
+    """Return whether a listener shows the certificate of `auto_encrypt` instead of `cert_file`."""
+    return config.auto_encrypt.tls and not (listener == "https" and config.tls.https.cert_file)
+
+
 def _context(
-    context: ssl.SSLContext, config: AgentConfig, authority: str | None = None
+    context: ssl.SSLContext, config: AgentConfig, listener: Listener, authority: str | None = None
 ) -> ssl.SSLContext:
-    context.minimum_version = VERSIONS.get(config.tls_min_version, ssl.TLSVersion.TLSv1_2)
+    path, settings = f"tls.{listener}", getattr(config.tls, listener)
+    is_newest = settings.tls_min_version in _TLS_1_3
+    context.minimum_version = ssl.TLSVersion.TLSv1_3 if is_newest else ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca_file may hold an intermediate
     for key in ("cert_file", "key_file", "ca_file"):
-        _validate_readable(key, getattr(config, key))
-    if config.cert_file:
-        _load_certificate(context, config.cert_file, config.key_file)
-    elif config.auto_encrypt.tls:
+        _validate_readable(f"{path}.{key}", getattr(settings, key))
+    if uses_issued(config, listener):
         with suppress(OSError):  # missing or damaged: the agent fetches a new one at each start
             context.load_cert_chain(issued_file(config), password="")
+    elif settings.cert_file:
+        _load_certificate(context, path, settings.cert_file, settings.key_file)
     if authority is not None:
         context.load_verify_locations(cadata=authority)
     else:
-        _load_configured_authorities(context, config)
-    if config.tls_cipher_suites:
-        _limit_ciphers(context, config.tls_cipher_suites.replace(" ", "").split(","))
+        _load_configured_authorities(context, path, settings)
+    if suites := _suites(settings):
+        _limit_ciphers(context, f"{path}.tls_cipher_suites", suites)
     return context
 
 
-def _load_configured_authorities(context: ssl.SSLContext, config: AgentConfig) -> None:
+def _key_error(key: str, reason: str) -> KeyProblem:
+    return KeyProblem(key, f"{key}: {reason}")
+
+
+def _load_configured_authorities(context: ssl.SSLContext, path: str, settings: ListenerTls) -> None:
     for key in ("ca_file", "ca_path"):
-        where = getattr(config, key)
+        where = getattr(settings, key)
         try:
             load_authorities(context, where)
-        except OSError as problem:
-            raise KeyProblem(key, f"{key}: no certificates in PEM form: {where}") from problem
+        except OSError as error:
+            raise _key_error(f"{path}.{key}", f"no certificates in PEM form: {where}") from error
 
 
-def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:
+def _load_certificate(context: ssl.SSLContext, path: str, certificate: str, key: str) -> None:
     try:
         # Without this password OpenSSL would ask for one on the terminal.
         context.load_cert_chain(certificate, key, password="")
-    except ssl.SSLError as problem:
-        if problem.reason == "KEY_VALUES_MISMATCH":
+    except ssl.SSLError as error:
+        if error.reason == "KEY_VALUES_MISMATCH":
             reason = f"{key} is not the key of the certificate {certificate}"
-            raise KeyProblem("key_file", f"key_file: {reason}") from problem
-        reason = f"no certificate and key in PEM form: {certificate}, {key}"
-        raise KeyProblem("cert_file", f"cert_file: {reason}") from problem
+            raise _key_error(f"{path}.key_file", reason) from error
+        if (error.reason or "").endswith(("TOO_SMALL", "TOO_WEAK")):
+            reason = f"{certificate} has a key below 2048 bits, or a weak hash; make a new one"
+        else:
+            reason = f"no certificate and key in PEM form: {certificate}, {key}"
+        raise _key_error(f"{path}.cert_file", reason) from error
 
 
 def load_authorities(context: ssl.SSLContext, place: str) -> None:
@@ -115,15 +164,22 @@ def authority_files(place: str) -> list[Path]:
     return [file for file in files if place and not file.is_dir()]
 
 
-def _limit_ciphers(context: ssl.SSLContext, suites: Sequence[str]) -> None:
+def _suites(settings: ListenerTls) -> list[str]:
+    return settings.tls_cipher_suites.replace(",", " ").split()
+
+
+def _is_broken(suite: str) -> bool:
+    return any(part in suite for part in _BROKEN_CIPHERS)
+
+
+def _limit_ciphers(context: ssl.SSLContext, key: str, suites: Sequence[str]) -> None:
     # OpenSSL ignores unknown names in a list, so each name is tested separately first.
-    for suite in suites:
+    for suite in [each for each in suites if not _is_broken(each)] or suites:
         try:
             context.set_ciphers(_openssl_name(suite))
-        except ssl.SSLError as problem:
-            key = "tls_cipher_suites"
-            raise KeyProblem(key, f"{key}: unknown cipher suite {suite!r}") from problem
-    context.set_ciphers(":".join(map(_openssl_name, suites)))
+        except ssl.SSLError as error:
+            raise _key_error(key, f"unknown cipher suite {suite!r}") from error
+    context.set_ciphers(":".join(_openssl_name(each) for each in suites if not _is_broken(each)))
 
 
 def _openssl_name(suite: str) -> str:
@@ -141,4 +197,4 @@ def _validate_readable(key: str, name: str) -> None:
             Path(name).open("rb").close()
     except (OSError, ValueError) as problem:
         reason = getattr(problem, "strerror", None) or str(problem)
-        raise KeyProblem(key, f"{key}: cannot read {name}: {reason.lower()}") from problem
+        raise _key_error(key, f"cannot read {name}: {reason.lower()}") from problem

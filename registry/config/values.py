@@ -24,9 +24,9 @@ RELOADS, SECRET = ("reloads", True), ("is_secret", True)
 NO_KEY = ("use", "none")
 
 
-def old(name: str) -> tuple[str, str]:
-    """Mark a key that files may still set under this former name."""
-    return "old_name", name
+def old(*names: str) -> tuple[str, tuple[str, ...]]:
+    """Mark a key that files may still set under these former names."""
+    return "old_names", names
 
 
 def flat(name: str) -> tuple[str, str]:
@@ -35,12 +35,17 @@ def flat(name: str) -> tuple[str, str]:
 
 
 class Tokens(Struct, frozen=True):
-    master: Annotated[str, old("acl_master_token"), flat("ACLMasterToken")] = ""
+    initial_management: Annotated[
+        str, old("acl.tokens.master", "acl_master_token"), flat("ACLMasterToken")
+    ] = ""
     replication: Annotated[
         str, RELOADS, old("acl_replication_token"), flat("ACLReplicationToken")
     ] = ""
-    agent_master: Annotated[
-        str, RELOADS, old("acl_agent_master_token"), flat("ACLAgentMasterToken")
+    agent_recovery: Annotated[
+        str,
+        RELOADS,
+        old("acl.tokens.agent_master", "acl_agent_master_token"),
+        flat("ACLAgentMasterToken"),
     ] = ""
     default: Annotated[str, RELOADS, old("acl_token"), flat("ACLToken")] = ""
     agent: Annotated[str, RELOADS, old("acl_agent_token"), flat("ACLAgentToken")] = ""
@@ -253,6 +258,42 @@ class Telemetry(Struct, frozen=True):
     circonus_submission_url: str = ""
 
 
+class ListenerTls(Struct, frozen=True):
+    ca_file: Annotated[str, RELOADS] = ""
+    ca_path: Annotated[str, RELOADS] = ""
+    cert_file: Annotated[str, RELOADS] = ""
+    key_file: Annotated[str, RELOADS] = ""
+    tls_cipher_suites: Annotated[str, RELOADS] = ""
+    tls_min_version: Annotated[str, RELOADS] = "TLSv1_2"
+    verify_incoming: bool = False
+    verify_outgoing: bool = False
+
+    @property
+    def has_authority(self) -> bool:
+        return bool(self.ca_file or self.ca_path)
+
+
+class RpcTls(ListenerTls, frozen=True):
+    verify_server_hostname: bool = False
+
+
+class Tls(Struct, frozen=True):
+    """Each listener has the values of `defaults` that it does not set itself."""
+
+    defaults: RpcTls = RpcTls()
+    https: ListenerTls = ListenerTls()
+    internal_rpc: RpcTls = RpcTls()
+
+
+#: Former names in `tls`. Its sections share their fields, which therefore cannot have the marks.
+OLD_TLS_NAMES = {
+    **{f"tls.defaults.{name}": name for name in ListenerTls.__struct_fields__},
+    "tls.https.verify_incoming": "verify_incoming_https",
+    "tls.internal_rpc.verify_incoming": "verify_incoming_rpc",
+    "tls.internal_rpc.verify_server_hostname": "verify_server_hostname",
+}
+
+
 class UiConfig(Struct, frozen=True):
     enabled: Annotated[bool, old("ui"), flat("EnableUI")] = False
     dir: Annotated[str, old("ui_dir"), flat("UIDir")] = ""
@@ -310,9 +351,6 @@ class AgentConfig(Struct, frozen=True):
     bootstrap: bool = False
     bootstrap_expect: int = 0
     cache: Cache = Cache()
-    ca_file: Annotated[str, RELOADS, flat("CAFile")] = ""
-    ca_path: Annotated[str, RELOADS, flat("CAPath")] = ""
-    cert_file: Annotated[str, RELOADS] = ""
     check_output_max_size: int = 4096
     check_update_interval_ns: int = MINUTE
     client_addr: str = "127.0.0.1"  # one or several, separated by spaces
@@ -344,7 +382,6 @@ class AgentConfig(Struct, frozen=True):
     gossip_lan: Annotated[Gossip, flat("GossipLAN*")] = Gossip()
     gossip_wan: Annotated[Gossip, flat("GossipWAN*")] = GOSSIP_WAN
     http_config: HttpConfig = HttpConfig()
-    key_file: Annotated[str, RELOADS] = ""
     has_min_quorum: Annotated[bool, NO_KEY] = False  # whether a file sets autopilot.min_quorum
     leave_on_terminate: Annotated[bool, flat("LeaveOnTerm")] = True
     limits: Annotated[LimitsConfig, flat("*")] = LimitsConfig()
@@ -387,19 +424,13 @@ class AgentConfig(Struct, frozen=True):
     start_join: Annotated[tuple[str, ...], flat("StartJoinAddrsLAN")] = ()
     start_join_wan: Annotated[tuple[str, ...], flat("StartJoinAddrsWAN")] = ()
     syslog_facility: str = "LOCAL0"
-    tls_cipher_suites: str = ""
-    tls_min_version: str = "tls12"
+    tls: Tls = Tls()
     tls_prefer_server_cipher_suites: bool = False
     tagged_addresses: dict[str, str] = field(default_factory=dict)
     telemetry: Telemetry = Telemetry()
     translate_wan_addrs: Annotated[bool, flat("TranslateWANAddrs")] = False
     ui_config: UiConfig = UiConfig()
     unix_sockets: Annotated[UnixSockets, flat("UnixSocket*")] = UnixSockets()
-    verify_incoming: bool = False
-    verify_incoming_https: bool = False
-    verify_incoming_rpc: bool = False
-    verify_outgoing: bool = False
-    verify_server_hostname: bool = False
 
     # Constants that files may contain but cannot change.
     ae_interval_ns: Annotated[int, flat("AEInterval")] = MINUTE
@@ -477,6 +508,7 @@ _DEV_GOSSIP = {
 #: The keys that -dev sets, in the form of a configuration file. Files and flags override them.
 DEV: dict[str, Any] = {
     "server": True,
+    "ui_config": {"enabled": True},
     "enable_debug": True,
     "disable_keyring_file": True,
     "bind_addr": "127.0.0.1",
@@ -485,9 +517,6 @@ DEV: dict[str, Any] = {
     "gossip_lan": _DEV_GOSSIP,
     "gossip_wan": _DEV_GOSSIP,
 }
-
-#: Separate from `DEV`, where it would win over the former name in `ui = false`.
-DEV_UI = UiConfig(enabled=True)
 
 #: Timing of -dev, where a single server elects itself.
 DEV_TIMING = Timing(

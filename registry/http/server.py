@@ -29,6 +29,7 @@ from registry.http.deadlines import Deadlines
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
 from registry.http.protocol import ApiProtocol, ConnectionLimit, TurnQueue
+from registry.http.tls import HttpsContext
 from registry.listener import Accepted, Listener, Port
 from registry.membership.addresses import format_address
 from registry.open_files import BACKLOG
@@ -83,7 +84,7 @@ class HttpServer:
         self._sweeper: asyncio.TimerHandle | None = None
         self._late: set[asyncio.Task[None]] = set()
         #: TLS settings of new connections, or None if no listener uses TLS.
-        self._tls: ssl.SSLContext | None = None
+        self._tls: HttpsContext | None = None
         #: The bound addresses, filled by `start`: `(address, port)`, or the path of a unix socket.
         self.addresses: list[tuple[str, int] | str] = []
 
@@ -101,7 +102,7 @@ class HttpServer:
         if plugins is not None and plugins.generation != self.request_pipeline.plugin_generation:
             self.request_pipeline.install(*build_routes(agent))
         if self._tls is not None:
-            self._renew_certificate()
+            self._renew_certificate(self._tls)
 
     def _tls_context(self) -> ssl.SSLContext:
         """Return the TLS context of a listener, which gives each connection the newest certificate.
@@ -111,23 +112,20 @@ class HttpServer:
         certificate or key is unusable.
         """
         config = self.agent.config
-        if bool(config.cert_file) != bool(config.key_file):
+        https = config.tls.https
+        if bool(https.cert_file) != bool(https.key_file):
             raise ConfigError("HTTPS needs both cert_file and key_file", field="ports.https")
-        if not config.cert_file and not config.auto_encrypt.tls:
-            logger.warning("HTTPS refuses every connection: cert_file and key_file are not set")
-        context = self._tls = server_context(config)
+        if self._tls is None:
+            if not https.cert_file and not config.auto_encrypt.tls:
+                logger.warning("HTTPS refuses every connection: cert_file and key_file are not set")
+            self._tls = HttpsContext(ssl.PROTOCOL_TLS_SERVER)
+            self._tls.current = server_context(config)
+        return self._tls
 
-        def use_newest(connection: ssl.SSLObject, name: str | None, first: ssl.SSLContext) -> None:
-            assert self._tls is not None, "a listener uses TLS"
-            connection.context = self._tls
-
-        context.sni_callback = use_newest  # also called for clients that name no server
-        return context
-
-    def _renew_certificate(self) -> None:
+    def _renew_certificate(self, tls: HttpsContext) -> None:
         """Read the certificate files again: a renewed certificate usually has the same path."""
         try:
-            self._tls = server_context(self.agent.config)
+            tls.current = server_context(self.agent.config)
         except ConfigError as problem:  # the files were valid when the reload began
             logger.error("the HTTPS certificate is not renewed: error=%s", problem)
 

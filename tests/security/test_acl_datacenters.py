@@ -12,7 +12,8 @@ import pytest
 
 from registry.background import in_background
 from registry.client import ApiError, Client, Settings
-from registry.config.settling import HostFacts, settle
+from registry.config.flags import AgentFlags
+from registry.config.loading import load_flags
 from registry.http.shapes.snapshot_file import write_archive
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address
@@ -200,7 +201,7 @@ def test_a_restore_replaces_the_tokens_and_keeps_the_master_token(world: World) 
 )
 def test_former_key_names_mean_the_same(former: dict[str, Any], acl: dict[str, Any]) -> None:
     def settled(**values: Any) -> object:
-        return settle({"bind_addr": "127.0.0.1", **values}, host=HostFacts("box"), dev=True)[0]
+        return load_flags(AgentFlags(values=values, dev=True)).config
 
     current = settled(primary_datacenter="dc2", acl={"enabled": True, **acl})
     assert settled(acl_datacenter="dc2", **former) == current

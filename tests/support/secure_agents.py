@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from registry.agent.encryption.rules import security_rules
+from registry.config.former_names import with_new_names
 from registry.config.merging import overlaid
+from registry.config.settling import with_tls_defaults
 from registry.config.values import AgentConfig
 from registry.rpc.connection import Connection, dial
 from registry.rpc.security import RpcSecurity
@@ -18,9 +20,14 @@ from registry.rpc.stream import Hello
 from registry.testing.in_process import InProcessAgent, agent_in_process
 
 
+def config_of(keys: Mapping[str, Any]) -> AgentConfig:
+    """Return the configuration with these keys, in any spelling. No rule is applied."""
+    return overlaid(AgentConfig(), with_tls_defaults(with_new_names(keys)[0]))
+
+
 def security_of(keys: Mapping[str, Any]) -> RpcSecurity:
     """Return the security of an agent with these configuration keys."""
-    config = overlaid(AgentConfig(), keys)
+    config = config_of(keys)
     ring = [b64decode(config.encrypt)] if config.encrypt else []
     security = RpcSecurity(security_rules(config), lambda: ring)
     security.keys_loaded.set()

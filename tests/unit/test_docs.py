@@ -168,4 +168,4 @@ def test_documented_configuration_keys_exist() -> None:
     assert documented - {"key"} <= KEYS.keys()
     _, _, after = text.partition("\n## 4.3 ")
     reloadable = set(re.findall(r"`([a-z_.]+)`", after.partition("\n\n")[2].partition("\n\n")[0]))
-    assert reloadable == set(RELOADABLE)
+    assert reloadable == {re.sub(r"^tls\.\w+\.", "", path) for path in RELOADABLE}

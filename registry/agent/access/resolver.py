@@ -120,7 +120,7 @@ class TokenResolver:
 
     def _is_master(self, token: str) -> bool:
         given, master = (
-            each.encode("utf-8", "surrogatepass") for each in (token, self._tokens.agent_master)
+            each.encode("utf-8", "surrogatepass") for each in (token, self._tokens.agent_recovery)
         )
         return bool(master) and hmac.compare_digest(given, master)
 

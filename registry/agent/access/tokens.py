@@ -17,7 +17,15 @@ from registry.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 
-KINDS: Final = ("default", "agent", "agent_master", "replication")
+KINDS: Final = ("default", "agent", "agent_recovery", "replication")
+#: Former names, in requests and in the file.
+OLD_KINDS: Final = {
+    "agent_master": "agent_recovery",
+    "acl_token": "default",
+    "acl_agent_token": "agent",
+    "acl_agent_master_token": "agent_recovery",
+    "acl_replication_token": "replication",
+}
 FILE_NAME: Final = "acl-tokens.json"
 
 _REMEDY = "then start the agent and set its tokens again with `registry acl set-agent-token`"
@@ -36,7 +44,7 @@ class AgentTokens:
     #: For the agent's own reads and writes. It is the default token if none is set.
     agent: str
     #: Opens the agent's own endpoints without any server.
-    agent_master: str
+    agent_recovery: str
     replication: str
 
     def __init__(self, acl: Acl | None = None, data_dir: Path | None = None) -> None:
@@ -87,10 +95,11 @@ class AgentTokens:
 
 def _read(path: Path) -> dict[str, str]:
     try:
-        return read_guarded(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
+        stored = read_guarded(path, msgspec.json.Decoder(dict[str, str]).decode, _REMEDY) or {}
     except (OSError, ValueError, msgspec.MsgspecError) as problem:
         remedy = f"repair it, or delete it and its guard, {_REMEDY}"
         raise StorageError(f"cannot read {path}: {problem}; {remedy}") from problem
+    return {OLD_KINDS.get(kind, kind): token for kind, token in stored.items()}
 
 
 def _write(path: Path, tokens: dict[str, str]) -> None:

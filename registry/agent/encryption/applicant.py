@@ -18,6 +18,7 @@ from pathlib import Path
 from registry.agent.client_backend import ClientBackend
 from registry.agent.facade import AgentFacade
 from registry.certificates import new_key, public_key
+from registry.config.encryption import is_ip_address
 from registry.config.tls import issued_file
 from registry.errors import RegistryError
 from registry.private_files import make_private_directory, replace_private_file
@@ -88,7 +89,7 @@ class CertificateApplicant:
             node=config.node_name,
             public_key=public_key(key),
             dns_names=config.auto_encrypt.dns_san,
-            addresses=config.auto_encrypt.ip_san,
+            addresses=tuple(filter(is_ip_address, config.auto_encrypt.ip_san)),
         )
         rules = replace(self.security.rules, purpose=TlsPurpose.APPLYING, awaits_certificate=False)
         security = replace(self.security, rules=rules)

@@ -15,7 +15,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from registry.agent.clock import Clock, Wakeup
 from registry.agent.telemetry.metrics import Metrics
-from registry.config.tls import authority_files, issued_file
+from registry.config.tls import (
+    LISTENERS,
+    Listener,
+    authority_files,
+    issued_file,
+    listeners,
+    uses_issued,
+)
 from registry.config.values import AgentConfig
 from registry.values.certificate_expiry import DAY_S, EXPIRY_TAGS, Expiry
 
@@ -46,17 +53,28 @@ class WatchedCertificate(NamedTuple):
 
 
 def read_certificates(config: AgentConfig) -> list[WatchedCertificate]:
-    """Return the agent's certificate and the authority that ends first, if it has them. Blocks.
+    """Return the certificate and the authority that end first, of all listeners. Blocks."""
+    first: dict[bool, WatchedCertificate] = {}
+    in_use = (name for name in LISTENERS if name != "https" or config.listen_addresses(name))
+    found = [each for name in in_use for each in _certificates_of(config, name)]
+    # By the start of the warning: an issued certificate is short-lived, and would hide the others.
+    for each in sorted(found, key=lambda each: each.expiry.at_s - each.warning_s):
+        first.setdefault(each.expiry.is_authority, each)
+    return [first[kind] for kind in sorted(first)]
+
+
+def _certificates_of(config: AgentConfig, listener: Listener) -> list[WatchedCertificate]:
+    """Return the certificate of a listener and its authority that ends first, if it has them.
 
     Only authorities that the agent depends on count, not others in the same files.
     """
     from registry.certificates import chain_of, lifetime_of, read_certificate_files
 
-    is_issued = config.auto_encrypt.tls and not config.cert_file
-    own_file = issued_file(config) if is_issued else Path(config.cert_file)
+    settings, is_issued = getattr(config.tls, listener), uses_issued(config, listener)
+    own_file = issued_file(config) if is_issued else Path(settings.cert_file)
     own = read_certificate_files([own_file])
     trusted: dict[Certificate, Path] = {}
-    for place in (config.ca_file, config.ca_path):
+    for place in (settings.ca_file, settings.ca_path):
         with suppress(OSError):  # it was readable a moment ago; the next reload reports it
             trusted |= read_certificate_files(authority_files(place))
     found, authorities = [], []
@@ -102,7 +120,7 @@ class ExpiryWarnings:
         """Warn until cancelled."""
         while True:
             config = self._config()
-            if config.cert_file or config.ca_file or config.ca_path or config.auto_encrypt.tls:
+            if any(each.cert_file or each.has_authority for _, each in listeners(config)):
                 self._watched = await asyncio.to_thread(read_certificates, config)
             else:
                 self._watched = []

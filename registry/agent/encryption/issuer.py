@@ -51,7 +51,9 @@ class CertificateIssuer:
         trusted = authority.certificate
         if trusted not in self._contexts:
             try:
-                context = accepting_context(self._config, verifies=True, authority=trusted)
+                context = accepting_context(
+                    self._config, "internal_rpc", verifies=True, authority=trusted
+                )
             except (ConfigError, ssl.SSLError, TypeError, ValueError) as problem:
                 logger.error("issued certificates cannot be verified: error=%s", problem)
                 return None

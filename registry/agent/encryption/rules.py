@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 
 from registry.config.encryption import (
     dials_only_tls,
@@ -19,21 +20,22 @@ from registry.rpc.security import SecurityRules, TlsPurpose
 def security_rules(config: AgentConfig) -> SecurityRules:
     """Return the rules, with the certificates that the files have now. Raises `ConfigError`."""
     auto, has_key = config.auto_encrypt, has_gossip_key(config)
+    rpc, accepting = config.tls.internal_rpc, partial(accepting_context, config, "internal_rpc")
     verifies = config.server and requires_certificates(config)
-    accepts = config.server and bool(config.cert_file)
-    tells_servers = verifies and (config.verify_server_hostname or has_server_name(config))
+    accepts = config.server and bool(rpc.cert_file)
+    tells_servers = verifies and (rpc.verify_server_hostname or has_server_name(config))
     return SecurityRules(
         datacenter=config.datacenter,
         domain=config.domain,
-        dialling=dialling_context(config) if config.ca_file or config.ca_path else None,
+        dialling=dialling_context(config) if rpc.has_authority else None,
         purpose=TlsPurpose.ISSUED if auto.tls else TlsPurpose.CONFIGURED,
         awaits_certificate=auto.tls and not os.path.exists(issued_file(config)),
         dials_only_tls=dials_only_tls(config),
-        verifies_server_name=config.verify_server_hostname or tells_servers,
-        accepting=accepting_context(config, verifies=verifies) if accepts else None,
+        verifies_server_name=rpc.verify_server_hostname or tells_servers,
+        accepting=accepting(verifies=verifies) if accepts else None,
         accepts_only_tls=verifies,
         tells_servers=tells_servers,
-        accepting_applicants=accepting_context(config, verifies=False) if auto.allow_tls else None,
+        accepting_applicants=accepting(verifies=False) if auto.allow_tls else None,
         has_gossip_key=has_key,
         dials_only_with_key=has_key
         and config.encrypt_verify_rpc

@@ -79,7 +79,7 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
         wan_join_port=max(0, config.ports.serf_wan),
         bootstrap=config.bootstrap or config.dev_mode,
         expect=config.bootstrap_expect,
-        use_tls=bool(config.cert_file),
+        use_tls=bool(config.tls.internal_rpc.cert_file),
         feature_level=announced_level(config),
     )
 

@@ -13,7 +13,7 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
     UI."""
     ports = config.ports
     # A client agent has no server port, so only its HTTPS API can require certificates.
-    incoming = requires_certificates(config) if config.server else config.verify_incoming
+    incoming = requires_certificates(config) if config.server else config.tls.https.verify_incoming
     outgoing = dials_only_tls(config)
     lines = {
         "Version": f"'{COMPATIBLE_VERSION}'",

@@ -18,7 +18,7 @@ import msgspec
 
 from registry import COMPATIBLE_VERSION
 from registry.acl.filtering import FilteringRights
-from registry.agent.access.tokens import KINDS
+from registry.agent.access.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render
@@ -349,11 +349,7 @@ async def plugins(request: ApiRequest) -> list[dict[str, Any]]:
 
 # Tokens
 
-_TOKEN_KINDS = {
-    **{kind: kind for kind in KINDS},
-    **{f"acl_{kind}_token": kind for kind in KINDS if kind != "default"},
-    "acl_token": "default",
-}
+_TOKEN_KINDS = {kind: kind for kind in KINDS} | OLD_KINDS
 _KIND = argument("kind", "The kind of token.", schema=one_of(*_TOKEN_KINDS))
 _TOKEN = json_body({"type": "object", "properties": {"Token": TEXT}})
 _UNKNOWN_KIND = Refusal(404, 'Token "…" is unknown')
@@ -415,7 +411,7 @@ async def monitor(request: ApiRequest) -> ApiResponse:
 
 
 async def _reads_all_names(request: ApiRequest) -> bool:
-    if request.token and request.token == request.agent.tokens.agent_master:
+    if request.token and request.token == request.agent.tokens.agent_recovery:
         return True  # this token is for repairs while no server answers
     rights = await request.agent.rights()
     named = ("key", "service", "node", "session", "event", "query")

@@ -16,18 +16,32 @@ import msgspec
 
 from registry import COMPATIBLE_VERSION
 from registry.config.key_table import KEYS, Key
-from registry.config.values import AgentConfig
+from registry.config.values import AgentConfig, Tokens
 from registry.urls import with_shown_urls
 from registry.values.durations import format_duration
 
-_SECRET = re.compile(
-    r"encrypt$|(^|_)(token|secret|password)s?$|^(master|agent|agent_master|default|replication)$"
-)
+_SECRET = re.compile(r"encrypt$|(^|_)(token|secret|password)s?$")
 
 _INITIALS = frozenset(
-    {"acl", "dns", "http", "https", "id", "ip", "json", "rpc", "tls", "ttl", "ui"}
+    {"acl", "ca", "dns", "http", "https", "id", "ip", "json", "rpc", "tls", "ttl", "ui"}
 )
 _FLAT_INITIALS = _INITIALS | {"kv", "soa", "udp"}
+
+#: Flat names of keys that share their field with others, or have two such names.
+_MORE_FLAT_NAMES: Final = {
+    "ACLInitialManagementToken": "acl.tokens.initial_management",
+    "CAFile": "tls.defaults.ca_file",
+    "CAPath": "tls.defaults.ca_path",
+    "CertFile": "tls.defaults.cert_file",
+    "KeyFile": "tls.defaults.key_file",
+    "TLSCipherSuites": "tls.defaults.tls_cipher_suites",
+    "TLSMinVersion": "tls.defaults.tls_min_version",
+    "VerifyIncoming": "tls.defaults.verify_incoming",
+    "VerifyIncomingHTTPS": "tls.https.verify_incoming",
+    "VerifyIncomingRPC": "tls.internal_rpc.verify_incoming",
+    "VerifyOutgoing": "tls.internal_rpc.verify_outgoing",
+    "VerifyServerHostname": "tls.internal_rpc.verify_server_hostname",
+}
 
 #: Settings of features that are not supported, with the values of an agent that does not use them.
 _ABSENT: Final[Mapping[str, Any]] = {
@@ -59,6 +73,7 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
     return {
         **shown_config(config),
         **{name: _value_at(config, key.attribute) for name, key in sorted(_flat_names())},
+        **{name: _value_at(config, path) for name, path in _MORE_FLAT_NAMES.items()},
         **_addresses(config),
         **_ABSENT,
         "Revision": "",
@@ -121,7 +136,7 @@ def _url(address: str, port: int, scheme: str = "tcp") -> str:
 def _shown(name: str, value: Any) -> Any:
     if isinstance(value, msgspec.Struct):
         return shown_config(value)
-    if isinstance(value, str) and _SECRET.search(name):
+    if isinstance(value, str) and (name in Tokens.__struct_fields__ or _SECRET.search(name)):
         return "hidden" if value else ""
     if name.endswith("_ns") and isinstance(value, dict):
         return {subject: format_duration(item) for subject, item in value.items()}

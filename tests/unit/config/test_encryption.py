@@ -31,13 +31,9 @@ def load(keys: dict[str, Any], directory: Path) -> LoadedConfig:
         ({"verify_incoming": True, "ca_file": ""}, "verify_incoming needs ca_file"),
         ({"verify_outgoing": True, "ca_file": ""}, "verify_outgoing needs ca_file"),
         ({"verify_incoming_rpc": True} | NO_CERTIFICATE, "verify_incoming_rpc needs cert_file"),
-        (VERIFY | {"datacenter": "dc2"}, "cert_file is not for server.dc2.consul"),
-        ({"server_name": "other"}, "server_name: this agent has no cert_file for other"),
         ({"auto_encrypt": {"tls": True}}, "only be used on a client"),
         ({"auto_encrypt": {"allow_tls": True}} | CLIENT, "only be used on a server"),
         ({"auto_encrypt": {"tls": True}, "ca_file": ""} | CLIENT, "to verify the servers"),
-        ({"auto_encrypt": {"tls": True, "ip_san": ["x"]}} | CLIENT, "invalid ip address"),
-        ({"tls": {"defaults": {"verify_incoming": True}}}, "tls: this block is not read"),
         ({"limits": {"https_handshake_timeout": "0s"}}, "must be above zero"),
         ({"limits": {"kv_max_value_size": 2 << 20}}, "cannot be above 1048576"),
     ],
@@ -52,7 +48,7 @@ def test_a_setting_that_cannot_work_is_refused(
 @pytest.mark.parametrize(
     ("keys", "gaps", "banner"),
     [
-        (ACL | VERIFY | ENCRYPT | {"server_name": "server.dc1.consul"}, [], "true true true"),
+        (ACL | VERIFY | ENCRYPT, [], "true true true"),
         (ACL, ["server port is not protected", "gossip is not protected"], "false false false"),
         (ACL | ENCRYPT, ["any agent with the gossip key"], "true false false"),
         (ACL | ENCRYPT | CLIENT, ["can pose as a server"], "true false false"),
@@ -62,6 +58,7 @@ def test_a_setting_that_cannot_work_is_refused(
             "false true true",
         ),
         ({"verify_incoming": True, "datacenter": "dc2"}, ["any holder"], "false true true"),
+        (VERIFY | {"datacenter": "dc2"}, ["not for server.dc2.consul"], "false true true"),
         ({"verify_outgoing": True}, ["not protected", "any certificate"], "false true false"),
         (VERIFY | {"auto_encrypt": {"allow_tls": True}}, ["to any host"], "false true true"),
     ],
@@ -70,7 +67,8 @@ def test_the_start_names_each_gap(
     keys: dict[str, Any], gaps: list[str], banner: str, tmp_path: Path
 ) -> None:
     loaded = load(keys, tmp_path)
-    for gap, warning in zip(gaps, loaded.warnings, strict=True):
+    warnings = [line for line in loaded.warnings if "is a former name" not in line]
+    for gap, warning in zip(gaps, warnings, strict=True):
         assert gap in warning
     line = "Gossip: {}, TLS-Outgoing: {}, TLS-Incoming: {}".format(*banner.split())
     assert line in start_banner(loaded.config, "id")

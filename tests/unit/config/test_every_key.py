@@ -35,6 +35,7 @@ from registry.config.settling import HostFacts
 from registry.config.web_ui import serves_ui
 from registry.dns.rules import Rules
 from support.authorities import FileAuthority
+from support.secure_agents import config_of
 
 TESTS = Path(__file__).parents[2]
 HOST = HostFacts("box", (Interface(name="eth0", address="10.0.0.5"),))
@@ -129,7 +130,7 @@ SHOWN_BY = {
         "acl.down_policy acl_down_policy"
     ),
     "unit/agent/access/test_resolver.py::test_the_agent_master_token_needs_no_server": (
-        "acl.tokens.agent_master acl_agent_master_token"
+        "acl.tokens.agent_recovery acl.tokens.agent_master acl_agent_master_token"
     ),
     "unit/agent/access/test_tokens.py::test_tokens_from_the_api_last_with_persistence": (
         "acl.enable_token_persistence"
@@ -156,7 +157,14 @@ SHOWN_BY = {
     "test_a_client_agent_gets_uses_and_renews_its_certificate": (
         "auto_encrypt.allow_tls auto_encrypt.dns_san auto_encrypt.ip_san auto_encrypt.tls"
     ),
-    "unit/config/test_encryption.py::test_a_setting_that_cannot_work_is_refused": ("server_name"),
+    "unit/config/test_tls_block.py::test_each_listener_uses_its_own_keys": " ".join(
+        path
+        for path, key in KEYS.items()
+        if path.startswith("tls.") and key.use == "core" and not key.members
+    ),
+    "unit/agent/access/test_tokens.py::test_the_initial_management_token": (
+        "acl.tokens.initial_management"
+    ),
     "unit/config/test_encryption.py::test_the_banner_follows_the_keyring_file": (
         "disable_keyring_file"
     ),
@@ -338,6 +346,8 @@ HARMLESS = {
     *("acl.disabled_ttl", "acl_disabled_ttl", "acl_enforce_version_8"),
     *("acl.tokens.managed_service_provider", "audit.rpc_enabled", "limits.rpc_client_timeout"),
     *(path for path in ROWS if path.startswith("auto_config.")),  # if not enabled
+    *(path for path in ROWS if path.startswith("tls.")),  # for connections that are never made
+    "server_name",
 }
 
 
@@ -353,8 +363,8 @@ def test_a_security_key_has_a_tested_effect_or_is_refused(pattern: str) -> None:
 def test_a_former_name_sets_the_new_key(old: str, new: str) -> None:
     value = SAMPLES.get(new, BY_KIND.get(KEYS[new].kind, True))
     read = attrgetter(KEYS[new].attribute)
-    expected = read(load(setting(KEYS[new], value)).config)
-    assert read(load({old: value}).config) == expected != read(load({}).config)
+    expected = read(config_of(setting(KEYS[new], value)))
+    assert read(config_of(setting(KEYS[old], value))) == expected != read(config_of({}))
 
 
 @pytest.mark.parametrize("name", SHOWN_BY)

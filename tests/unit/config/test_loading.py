@@ -21,7 +21,7 @@ from registry.config.loading import (
     plugin_selection,
     reload_definitions,
 )
-from registry.config.settling import HostFacts, settle
+from registry.config.settling import HostFacts
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins
@@ -618,7 +618,7 @@ def test_derived(text: str, path: str, value: Any) -> None:
 
 
 def test_a_former_name_turns_access_control_on() -> None:
-    config, _ = settle({"acl_datacenter": "DC2"}, host=HOST, dev=True)
+    config = load_hcl('acl_datacenter = "DC2"').config
     assert (config.acl.enabled, config.primary_datacenter) == (True, "dc2")
 
 
@@ -1007,7 +1007,7 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
         ("a.json:3", "'ports.http' expected type 'int', got unconvertible type 'string'"),
         ("b.json:1", "invalid config key nope"),
         ("command line", "ports.dns: invalid port 70000"),
-        ("c.hcl:1", "ui_config.content_path cannot have 'v[0-9]/'. received: \"/v1/\""),
+        ("c.hcl:1", "ui_content_path cannot have 'v[0-9]/'. received: \"/v1/\""),
         ("c.hcl:2", "Protocol version '9' too high. Must be in range: [2, 3]"),
         ("a.json:4", "'service.port' expected type 'int', got unconvertible type 'string'"),
         ("c.hcl:3", 'check.ttl: invalid duration: "1": time: missing unit in duration "1"'),

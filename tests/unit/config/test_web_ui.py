@@ -82,7 +82,7 @@ def test_a_directory_replaces_the_ui_of_a_development_agent() -> None:
         pytest.param([], ON, id="-dev"),
         pytest.param(["-hcl=ui_config { enabled = false }"], UiConfig(), id="off"),
         pytest.param(["-hcl=ui = false"], UiConfig(), id="off by the former name"),
-        pytest.param(["-hcl=ui_config { enabled = true }", "-hcl=ui = false"], ON, id="new wins"),
+        pytest.param(["-hcl=ui_config { enabled = true } ui = false"], ON, id="new wins"),
         pytest.param(["-hcl=ui_config { enabled = false }", "-ui"], ON, id="the flag wins"),
         pytest.param(
             [

@@ -30,6 +30,7 @@ from registry.testing import storage
 from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
 from registry.values.limits import HEAD, URL
+from support.secure_agents import config_of
 from support.wire import connect, until
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -613,7 +614,7 @@ def certificate(tmp_path: Path) -> Path:
 
 async def test_https(certificate: Path) -> None:
     key = certificate.with_name("key.pem")
-    config = AgentConfig(cert_file=str(certificate), key_file=str(key))
+    config = config_of({"cert_file": str(certificate), "key_file": str(key)})
     server = HttpServer(
         make_facade(config=config), listeners=[ListenAddress("127.0.0.1", 0, tls=True)]
     )
@@ -629,11 +630,8 @@ async def test_https(certificate: Path) -> None:
 
 async def test_https_for_a_client_that_connects_before_the_server_starts(certificate: Path) -> None:
     port = free_ports(1)[0]
-    config = AgentConfig(
-        cert_file=str(certificate),
-        key_file=str(certificate.with_name("key.pem")),
-        ports=Ports(http=-1, https=port),
-    )
+    files = {"cert_file": str(certificate), "key_file": str(certificate.with_name("key.pem"))}
+    config = config_of({**files, "ports": {"http": -1, "https": port}})
     with early_sockets(config) as sockets:
         client = socket.create_connection(("127.0.0.1", port), 10)
         server = HttpServer(make_facade(config=config), sockets=sockets)
@@ -665,7 +663,7 @@ async def test_https_without_a_certificate_rejects_only_handshakes() -> None:
 
 
 async def test_https_without_a_key_is_rejected(certificate: Path) -> None:
-    facade = make_facade(config=AgentConfig(cert_file=str(certificate)))
+    facade = make_facade(config=config_of({"cert_file": str(certificate)}))
     server = HttpServer(facade, listeners=[ListenAddress("127.0.0.1", 0, tls=True)])
     with pytest.raises(ConfigError, match=r"ports.https: HTTPS needs both cert_file and key_file"):
         await server.start()

@@ -15,7 +15,6 @@ import pytest
 
 from registry import listener, open_files
 from registry.agent.process.listening import ListenAddress
-from registry.config.values import AgentConfig
 from registry.http import memory
 from registry.http.api import ApiRequest, ApiResponse, Routes
 from registry.http.deadlines import Deadlines
@@ -23,6 +22,7 @@ from registry.http.routing import Router
 from registry.http.server import HttpServer
 from registry.testing.serving import make_facade
 from support.authorities import FileAuthority
+from support.secure_agents import config_of
 from support.wire import Wire, connect, until
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -49,7 +49,7 @@ async def clients() -> AsyncIterator[Clients]:
 
 async def started(clients: Clients, tmp_path: Path, *addresses: ListenAddress) -> HttpServer:
     files = FileAuthority(tmp_path).issue()
-    config = AgentConfig(cert_file=files["cert_file"], key_file=files["key_file"])
+    config = config_of(files)
     deadlines = Deadlines(sweep_s=0.02)
     server = HttpServer(make_facade(config=config), listeners=list(addresses), deadlines=deadlines)
     await server.start()

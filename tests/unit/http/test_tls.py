@@ -13,9 +13,9 @@ import pytest
 from registry.agent.process.listening import ListenAddress
 from registry.config.mistakes import KeyProblem
 from registry.config.tls import server_context
-from registry.config.values import AgentConfig, LimitsConfig
 from registry.http.server import HttpServer
 from registry.testing.serving import make_facade
+from support.secure_agents import config_of
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +29,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 
 def context(files: dict[str, str], **keys: Any) -> ssl.SSLContext:
-    return server_context(AgentConfig(**files, **keys))
+    return server_context(config_of(files | keys))
 
 
 def ciphers(of: ssl.SSLContext) -> set[str]:
@@ -61,8 +61,8 @@ def test_all_files_of_a_directory_are_trusted(files: dict[str, str], tmp_path: P
 
 
 async def test_a_silent_client_is_disconnected(files: dict[str, str]) -> None:
-    limits = LimitsConfig(https_handshake_timeout_ns=50_000_000)
-    facade = make_facade(config=AgentConfig(**files, limits=limits))
+    limits = {"https_handshake_timeout": "50ms"}
+    facade = make_facade(config=config_of({**files, "limits": limits}))
     server = HttpServer(facade, listeners=[ListenAddress("127.0.0.1", 0, tls=True)])
     await server.start()
     try:

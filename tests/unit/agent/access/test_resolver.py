@@ -114,8 +114,8 @@ async def test_a_flood_of_requests_does_not_bring_the_down_policy_into_force() -
 
 
 async def test_the_agent_master_token_needs_no_server() -> None:
-    """Also under its old name, `acl_agent_master_token`."""
-    cluster = Cluster(tokens=Tokens(agent_master="towel"))
+    """Also under its old names, `agent_master` and `acl_agent_master_token`."""
+    cluster = Cluster(tokens=Tokens(agent_recovery="towel"))
     cluster.problem = NoLeader()
     rights = await cluster.resolver.rights("towel")
     assert rights.allows("agent", "n1", "write")

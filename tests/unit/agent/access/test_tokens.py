@@ -15,7 +15,8 @@ from registry.agent.access.tokens import FILE_NAME, AgentTokens
 from registry.agent.local import anti_entropy
 from registry.config.values import Acl, Tokens
 from registry.errors import StorageError
-from support.closed_agent import ROOT, closed_agent, eventually
+from registry.testing.in_process import agent_in_process
+from support.closed_agent import ROOT, ClosedAgent, closed_agent, eventually
 
 REGISTER = "PUT /v1/agent/service/register"
 
@@ -37,6 +38,16 @@ def test_a_damaged_token_file_stops_the_start(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text('{"default": "a')
     with pytest.raises(StorageError, match=r"acl-tokens.json: .* delete it"):
         AgentTokens(Acl(enabled=True, enable_token_persistence=True), tmp_path)
+
+
+@pytest.mark.parametrize("secret", [str(uuid.uuid4()), "no-UUID!"], ids=["UUID", "text"])
+async def test_the_initial_management_token(secret: str) -> None:
+    tokens = {"initial_management": secret, "master": ROOT}
+    acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
+    async with agent_in_process(config={"acl": acl}) as running:
+        agent = ClosedAgent(running)
+        assert await agent.status(secret, "PUT /v1/kv/a") == 200
+        assert await agent.status(ROOT, "PUT /v1/kv/a") == 403
 
 
 async def test_dns_and_watches_use_the_default_token(tmp_path: Path) -> None:

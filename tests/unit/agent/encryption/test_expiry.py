@@ -13,9 +13,7 @@ import pytest
 
 from registry.agent.encryption.expiry import ExpiryWarnings, read_certificates
 from registry.agent.telemetry.metrics import Metrics
-from registry.config.merging import overlaid
 from registry.config.tls import issued_file
-from registry.config.values import AgentConfig
 from registry.testing.in_process import InProcessAgent
 from registry.values.certificate_expiry import DAY_S, announced_expiries
 from registry.values.members import MemberStatus
@@ -23,13 +21,13 @@ from support.authorities import VERIFY, FileAuthority
 from support.local_agent import running
 from support.manual_clock import ManualClock
 from support.pool import client_member
-from support.secure_agents import member, until
+from support.secure_agents import config_of, member, until
 
 DAY_MINUTES = 24 * 60
 
 
 def days_left(keys: Mapping[str, Any]) -> dict[str, int]:
-    found = [each.expiry for each in read_certificates(overlaid(AgentConfig(), keys))]
+    found = [each.expiry for each in read_certificates(config_of(keys))]
     return {
         "ca" if each.is_authority else "own": round((each.at_s - time.time()) / DAY_S)
         for each in found
@@ -55,7 +53,7 @@ def test_an_authority_in_the_certificate_file_counts(tmp_path: Path) -> None:
 
 
 def test_an_issued_certificate_warns_only_when_its_renewal_is_overdue(tmp_path: Path) -> None:
-    config = overlaid(AgentConfig(), {"data_dir": str(tmp_path), "auto_encrypt": {"tls": True}})
+    config = config_of({"data_dir": str(tmp_path), "auto_encrypt": {"tls": True}})
     assert read_certificates(config) == []
     issued_file(config).parent.mkdir()
     shutil.copy(FileAuthority(tmp_path).issue(minutes=72 * 60)["cert_file"], issued_file(config))
@@ -68,7 +66,7 @@ async def test_the_warning_begins_30_days_before_the_end_and_is_repeated(
 ) -> None:
     keys = FileAuthority(tmp_path, days=900).issue(minutes=40 * DAY_MINUTES) | {"node_name": "a"}
     clock, announced = ManualClock(wall=time.time()), list[Mapping[str, str]]()
-    config = overlaid(AgentConfig(), keys)
+    config = config_of(keys)
     async with running(ExpiryWarnings(lambda: config, announced.append, Metrics(), clock)):
         await until(clock.pending)
         await clock.advance(9.9 * DAY_S)

@@ -16,8 +16,6 @@ import msgspec
 import pytest
 
 from registry.agent.server_or_client import network_settings
-from registry.config.merging import overlaid
-from registry.config.values import AgentConfig
 from registry.errors import Unreachable
 from registry.rpc.caller import Caller
 from registry.rpc.connection import dial
@@ -25,7 +23,7 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Goodbye, Hello, RpcRequest, Side, Stream
 from support.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
-from support.secure_agents import security_of, until
+from support.secure_agents import config_of, security_of, until
 
 HELLO = Hello("dc1", "node", "an-id")
 Keys = dict[str, Any]
@@ -38,7 +36,7 @@ async def echo(caller: Caller, body: bytes) -> bytes:
 @asynccontextmanager
 async def listening(keys: Keys) -> AsyncIterator[tuple[RpcServer, int]]:
     keys = {"server": True, **keys}
-    settings = network_settings(overlaid(AgentConfig(), keys), "id", security_of(keys))
+    settings = network_settings(config_of(keys), "id", security_of(keys))
     server = RpcServer(HELLO, settings=settings.rpc)
     server.serve({"echo": echo})
     port = server.bind("127.0.0.1", 0)

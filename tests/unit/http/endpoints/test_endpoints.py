@@ -20,7 +20,9 @@ from registry.config.values import (
     Acl,
     AgentConfig,
     HttpConfig,
+    ListenerTls,
     Telemetry,
+    Tls,
     Tokens,
 )
 from registry.errors import ConfigError
@@ -134,18 +136,18 @@ async def test_self_shows_the_network_coordinate(serve: Any) -> None:
 
 
 def test_secrets_are_not_shown() -> None:
-    tokens = Tokens(master="m", agent="a", default="d", replication="r", agent_master="am")
+    tokens = Tokens(**dict.fromkeys(Tokens.__struct_fields__, "t"))
     config = AgentConfig(
         acl=Acl(tokens=tokens),
         encrypt="k",
         telemetry=Telemetry(circonus_api_token="t"),
-        key_file="/k",
+        tls=Tls(https=ListenerTls(key_file="/k")),
     )
     shown = shown_config(config)
     assert set(shown["ACL"]["Tokens"].values()) == {"hidden"}
     assert shown["Encrypt"] == "hidden"
     assert shown["Telemetry"]["CirconusApiToken"] == "hidden"
-    assert shown["KeyFile"] == "/k"
+    assert shown["TLS"]["HTTPS"]["KeyFile"] == "/k"
     assert shown["ACL"]["EnableTokenReplication"] is False
 
 

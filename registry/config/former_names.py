@@ -1,0 +1,38 @@
+"""Translates the former names of keys, and finds the name under which a file sets a key."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from registry.config.key_table import OLD_NAMES
+from registry.config.merging import flattened, merged, nested
+
+#: Former names that also turn on a switch.
+_IMPLIED = {
+    "acl_datacenter": "acl.enabled",
+    "acl_replication_token": "acl.enable_token_replication",
+}
+
+
+def with_new_names(values: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """Return the keys of one source with the new names added, and a warning for each former name.
+
+    In one source the new name wins. Sources are merged afterwards, so the later one wins.
+    """
+    result, warnings, written = dict(values), [], flattened(values)
+    for old, new in OLD_NAMES.items():
+        if old in written:
+            warnings.append(f"the key {old} is a former name: write {new} instead")
+            if written[old] and old in _IMPLIED:
+                result = merged(nested(_IMPLIED[old], True), result)
+            result = merged(nested(new, written[old]), result)
+    return result, warnings
+
+
+def spellings(path: str) -> Iterator[list[str]]:
+    """Yield the names of a key, and then those of the key from which it inherits its value."""
+    yield [path, *(old for old, new in OLD_NAMES.items() if new == path)]
+    above, _, name = path.rpartition(".")
+    if above in ("tls.https", "tls.internal_rpc"):
+        yield from spellings(f"tls.defaults.{name}")

@@ -1,0 +1,47 @@
+"""The TLS side of HTTPS connections: the newest certificate, and alerts that reach the client."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any
+
+
+class _AlertingConnection(ssl.SSLObject):
+    """Delays the error of a handshake, so that the client learns its reason.
+
+    After an error, asyncio and uvloop close the socket without sending the alert. While the
+    handshake seems to wait for data, they send it. The client then closes the connection, or the
+    handshake times out. Closing earlier would reset a client that is still sending its request.
+    """
+
+    incoming: ssl.MemoryBIO
+    outgoing: ssl.MemoryBIO
+    _has_failed = False
+
+    def do_handshake(self) -> None:
+        if not self._has_failed:
+            try:
+                return super().do_handshake()
+            except ssl.SSLWantReadError:
+                raise
+            except ssl.SSLError:
+                if not self.outgoing.pending:
+                    raise
+                self._has_failed = True
+        self.incoming.read()  # discarded, so that a rejected client cannot fill the memory
+        raise ssl.SSLWantReadError
+
+
+class HttpsContext(ssl.SSLContext):
+    """The context of a listener. Each new connection gets the settings of `current`."""
+
+    current: ssl.SSLContext
+
+    def wrap_bio(
+        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **options: Any
+    ) -> ssl.SSLObject:
+        self.current.sslobject_class = _AlertingConnection
+        connection = self.current.wrap_bio(incoming, outgoing, *args, **options)
+        assert isinstance(connection, _AlertingConnection)
+        connection.incoming, connection.outgoing = incoming, outgoing
+        return connection
