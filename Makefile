@@ -39,6 +39,10 @@ $(VENV)/.test: pyproject.toml constraints.txt | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[test,check]'
 	@touch $@ $(VENV)/.run
 
+$(VENV)/.test-all: $(VENV)/.test
+	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[test-all]'
+	@touch $@
+
 # An environment of its own, with the lowest version of each dependency.
 $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 	$(PYTHON) -m venv --clear $(VENV)/lowest
@@ -54,7 +58,7 @@ run: $(VENV)/.run  ## start a development agent with the example services (stop 
 test: $(VENV)/.test  ## the tests of every package and the recorded conversations; needs only Python
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "not slow"
 
-test-all: test  ## also browsers, other languages' clients, engines and long cluster tests
+test-all: test $(VENV)/.test-all  ## also browsers, other languages' clients, engines and long cluster tests
 	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone"
 	$(BIN)/python -m pytest -m alone
 

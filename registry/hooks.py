@@ -530,6 +530,26 @@ class LoginType(msgspec.Struct, frozen=True, kw_only=True):
     verify: Callable[[Mapping[str, Any], str], Any]
 
 
+class DiscoveryFailed(Exception):
+    """Raised by a discovery provider that cannot work. The text names the remedy."""
+
+
+class DiscoveryProvider(msgspec.Struct, frozen=True, kw_only=True):
+    """Finds the agents to join for `provider=NAME key=value …` in `retry_join`.
+
+    Both functions receive the arguments that are not empty, without `provider`, and may raise
+    `DiscoveryFailed`. `discover` returns addresses, with or without a port. It is called for each
+    attempt to join, and may block for 60 seconds. `validate` returns warnings. It is called when
+    the configuration is read, which it refuses by raising, and must not use the network.
+
+    Arguments with names like "secret", "token" and "password" are hidden in all output.
+    """
+
+    name: str
+    discover: Callable[[Mapping[str, str]], Any]
+    validate: Callable[[Mapping[str, str]], Iterable[str]] = lambda arguments: ()
+
+
 def _all_rights() -> Rights:
     from registry.acl.rights import ALL_RIGHTS  # late: the command line does not need it
 
@@ -897,6 +917,17 @@ def registry_login_types() -> Iterable[LoginType]:
     Called once at start, on servers with access control. The functions run on the leader, so the
     plugin must be on every server: on the plugin's own event loop if they are async, otherwise in a
     worker thread. If the hook raises, logins with this plugin's types are refused. Since 0.2.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_discovery_providers() -> Iterable[DiscoveryProvider]:
+    """Return providers that find the agents to join, for example in a cloud.
+
+    Called once at start, and by `registry validate`, if a join address names a provider. The
+    functions run in a worker thread of the plugin. If the hook raises, an agent that is configured
+    to use one of this plugin's providers does not start. Since 0.2.
     """
     raise NotImplementedError
 

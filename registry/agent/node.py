@@ -330,7 +330,7 @@ class AgentNode:
                     tasks.append(group.create_task(RemoteExec(facade).run()))
                 watches.replace(loaded.watches)
                 await self._join_at_start(pools)
-                lan, wan = join_plans(config)
+                lan, wan = join_plans(config, self.plugins.discovery_providers)
                 joins = (
                     group.create_task(stay_joined(pools, lan, pools.missing_servers.noticed)),
                     group.create_task(keep_joining(pools, wan)),
@@ -400,7 +400,7 @@ class AgentNode:
             stopping = group.create_task(self._stopping.wait())
             joining = [
                 group.create_task(join_at_start(membership, plan))
-                for plan in join_plans(self.config)
+                for plan in join_plans(self.config, self.plugins.discovery_providers)
             ]
             joined = group.create_task(asyncio.wait(joining))
             await asyncio.wait((stopping, joined), return_when=asyncio.FIRST_COMPLETED)

@@ -10,8 +10,10 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.agent.facade import RightsSource
+from registry.config.discovery import JOIN_KEYS
 from registry.config.values import AgentConfig, Tokens
 from registry.plugins.lifecycle import AgentFacts
+from registry.values.discovery import shown_join
 
 if TYPE_CHECKING:
     from httpx import AsyncClient
@@ -26,6 +28,7 @@ def agent_facts(
     config: AgentConfig, node_id: str, data_dir: Path | None, resolver: RightsSource | None = None
 ) -> AgentFacts:
     shown = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()))
+    shown = replace(shown, **{key: (*map(shown_join, getattr(config, key)),) for key in JOIN_KEYS})
     return AgentFacts(
         node_name=config.node_name,
         node_id=node_id,

@@ -31,6 +31,7 @@ from registry.config.definition_rules import (
     with_minimums,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.config.discovery import JOIN_KEYS, discovery_warnings
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
 from registry.config.findings import Finding, Verdict, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
@@ -116,6 +117,10 @@ def load_flags(
         if service not in known:
             text = f"there is no key service {service!r}; known are {', '.join(known)}"
             mistakes.add(_located(sources, KeyProblem("secrets.key_service", text)))
+    if plugins:
+        warnings += discovery_warnings(
+            config, plugins, lambda error: mistakes.add(_located(sources, error))
+        )
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
         key_warnings=tuple(warnings),
@@ -221,8 +226,9 @@ def _settled(
         values = merged(values, renamed)
         warnings += [line for line in former_names if line not in warnings]
         ignored |= source.decoded.ignored
-    # Lets plugin settings be validated even if a rule is broken.
-    config = overlaid(_ANY_DEFINITION, {"plugins": values.get("plugins", {})})
+    # Lets plugins validate their settings and providers even if a rule is broken.
+    of_plugins = {key: values[key] for key in ("plugins", *JOIN_KEYS) if key in values}
+    config = overlaid(_ANY_DEFINITION, of_plugins)
     rules = Mistakes()
     with rules.collect():
         config, more = settle(values, host=host, dev=flags.dev)

@@ -343,6 +343,9 @@ class Plugins:
     def login_types(self) -> list[hooks.LoginType]:
         return self._collect(hooks.LoginType)
 
+    def discovery_providers(self) -> list[hooks.DiscoveryProvider]:
+        return self._collect(hooks.DiscoveryProvider)
+
     def ui_panels(self) -> list[guards.GuardedPanel]:
         """The UI panels of all plugins. Slugs must be unique only within one plugin."""
         return cast("list[guards.GuardedPanel]", self._collect(hooks.UiPanel))

@@ -29,6 +29,7 @@ from registry.hooks import (
     CheckType,
     CliCommand,
     DefinitionSource,
+    DiscoveryProvider,
     DnsAnswer,
     DnsFilter,
     DnsQuestion,
@@ -50,6 +51,7 @@ from registry.hooks import (
     WriteRefused,
 )
 from registry.plugins.fields import answer_error, field_error
+from registry.plugins.join_providers import guard_provider
 from registry.plugins.login_guard import guard_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_guards import guard_key_service, without_error_text
@@ -469,6 +471,7 @@ RULES: dict[type, HookRule] = {
     HttpMiddleware: HookRule("registry_http_middleware", guard_middleware),
     AuthMethod: HookRule("registry_auth_methods", guard_auth),
     LoginType: HookRule("registry_login_types", guard_login_type),
+    DiscoveryProvider: HookRule("registry_discovery_providers", guard_provider),
     UiPanel: HookRule("registry_ui_panels", guard_panel, "{plugin}/{item.slug}"),
     DnsFilter: HookRule("registry_dns_filters", guard_dns_filter),
     CliCommand: HookRule("registry_cli_commands", guard_command),

@@ -3,7 +3,7 @@
 `start_join` needs running agents: if none answers, this agent exits. `retry_join` waits for the
 others. It retries every `retry_interval`, up to `retry_max` times (0: no limit), and more often
 during the first interval (`retry_pauses`). One address that answers is enough, because gossip finds
-the other members. Host names are resolved for each attempt.
+the other members. Host names are resolved, and discovery providers asked, for each attempt.
 
 Gossip retries failed members only at their old addresses. So an agent that misses its servers joins
 through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`).
@@ -14,13 +14,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
 from registry.agent.facade import Membership
+from registry.agent.gossip.discovery import discover
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable
+from registry.hooks import DiscoveryProvider
+from registry.values.discovery import is_discovery
 from registry.values.durations import SECOND, format_duration
 
 logger = logging.getLogger("registry.agent")
@@ -35,8 +38,8 @@ JITTER = 0.2
 #: Shortest pause between joins of an agent that misses servers. Gossip retries as often.
 REJOIN_PAUSE_S = 30.0
 
-#: Prefix of join strings that ask the API of a cloud for addresses.
-CLOUD_PREFIX = "provider="
+#: Returns the discovery providers. Plugins are asked only if an address names one.
+Providers = Callable[[], Sequence[DiscoveryProvider]]
 
 
 class JoinFailed(Unavailable):
@@ -51,13 +54,14 @@ class JoinPlan(msgspec.Struct, frozen=True):
     retry: tuple[str, ...]
     interval_ns: int
     attempts_max: int  # 0: no limit
+    providers: Providers = tuple
 
     @property
     def pool(self) -> str:
         return "WAN" if self.wan else "LAN"
 
 
-def join_plans(config: AgentConfig) -> tuple[JoinPlan, JoinPlan]:
+def join_plans(config: AgentConfig, providers: Providers = tuple) -> tuple[JoinPlan, JoinPlan]:
     """Return the join settings of the LAN pool and of the WAN pool."""
     return (
         JoinPlan(
@@ -66,6 +70,7 @@ def join_plans(config: AgentConfig) -> tuple[JoinPlan, JoinPlan]:
             config.retry_join,
             config.retry_interval_ns,
             config.retry_max,
+            providers,
         ),
         JoinPlan(
             True,
@@ -73,6 +78,7 @@ def join_plans(config: AgentConfig) -> tuple[JoinPlan, JoinPlan]:
             config.retry_join_wan,
             config.retry_interval_wan_ns,
             config.retry_max_wan,
+            providers,
         ),
     )
 
@@ -83,7 +89,7 @@ async def join_at_start(membership: Membership, plan: JoinPlan) -> None:
         return
     logger.info("Joining cluster...: cluster=%s", plan.pool)
     try:
-        count = await join_any(membership, plan.start, wan=plan.wan)
+        count = await join_any(membership, plan.start, wan=plan.wan, providers=plan.providers)
     except JoinFailed as problem:
         key = "retry_join_wan" if plan.wan else "retry_join"
         raise JoinFailed(f"{problem}; start that agent first, or use {key} to wait") from problem
@@ -104,7 +110,7 @@ async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
     logger.info("Joining cluster...: cluster=%s", plan.pool)
     retries, logged = 0, ""
     for pause_s, is_counted in retry_pauses(plan.interval_ns / SECOND):
-        count, reasons = await _join_all(membership, plan.retry, wan=plan.wan)
+        count, reasons = await _join_all(membership, plan.retry, plan.wan, plan.providers)
         is_last = 0 < plan.attempts_max <= retries
         if count and (is_last or len(membership.members(wan=plan.wan)) > 1):
             logger.info("Join cluster completed: cluster=%s agents=%d", plan.pool, count)
@@ -134,7 +140,7 @@ async def stay_joined(membership: Membership, plan: JoinPlan, is_needed: asyncio
         await is_needed.wait()
         await _pause(pause_s)
         if is_needed.is_set():
-            count, reasons = await _join_all(membership, plan.retry, wan=plan.wan)
+            count, reasons = await _join_all(membership, plan.retry, plan.wan, plan.providers)
             logger.debug("servers are missing, joined again: agents=%d errors=%s", count, reasons)
 
 
@@ -158,32 +164,32 @@ def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:
         yield interval_s, True
 
 
-async def join_any(membership: Membership, addresses: Sequence[str], *, wan: bool) -> int:
+async def join_any(
+    membership: Membership, addresses: Sequence[str], *, wan: bool, providers: Providers = tuple
+) -> int:
     """Return how many agents answered. Raises `JoinFailed` with all reasons if none did."""
-    count, reasons = await _join_all(membership, addresses, wan=wan)
+    count, reasons = await _join_all(membership, addresses, wan, providers)
     if not count:
         raise JoinFailed("; ".join(reasons))
     return count
 
 
 async def _join_all(
-    membership: Membership, addresses: Sequence[str], *, wan: bool
+    membership: Membership, addresses: Sequence[str], wan: bool, providers: Providers
 ) -> tuple[int, list[str]]:
     """Return how many agents answered, and the reason for each address that failed."""
-    count, reasons = 0, []
-    for address in addresses:
+    count, reasons, of_providers = 0, [], []
+    for given in sorted(addresses, key=is_discovery):  # a slow cloud must not delay the others
         try:
-            count += await _join(membership, address, wan=wan)
-        except RegistryError as problem:
-            reasons.append(str(problem))
-    return count, reasons
-
-
-async def _join(membership: Membership, address: str, *, wan: bool) -> int:
-    if address.startswith(CLOUD_PREFIX):
-        name = address.split()[0].removeprefix(CLOUD_PREFIX)
-        raise Unavailable(
-            f"Failed to join: cloud auto-join (provider {name!r}) is not available; "
-            "give addresses, or a DNS name that has the addresses of the servers"
-        )
-    return await membership.join(address, wan=wan)
+            found = await discover(given, providers()) if is_discovery(given) else [given]
+        except Unavailable as error:
+            of_providers.append(str(error))
+            continue
+        for address in found:
+            try:
+                count += await membership.join(address, wan=wan)
+            except RegistryError as problem:
+                reasons.append(str(problem))
+    if count and of_providers:  # the caller reports only attempts that fail
+        logger.warning("Cannot discover servers: error=%s", "; ".join(of_providers))
+    return count, of_providers + reasons

@@ -18,6 +18,7 @@ from registry import COMPATIBLE_VERSION
 from registry.config.key_table import KEYS, Key
 from registry.config.values import AgentConfig, Tokens
 from registry.urls import with_shown_urls
+from registry.values.discovery import shown_join
 from registry.values.durations import format_duration
 
 _SECRET = re.compile(r"encrypt$|(^|_)(token|secret|password)s?$")
@@ -145,7 +146,7 @@ def _shown(name: str, value: Any) -> Any:
     if isinstance(value, dict) and any(isinstance(each, msgspec.Struct) for each in value.values()):
         return {subject: shown_config(section) for subject, section in value.items()}
     if isinstance(value, str):
-        return with_shown_urls(value)
+        return with_shown_urls(shown_join(value))
     if isinstance(value, dict):
         return {subject: _shown("", item) for subject, item in value.items()}
     if isinstance(value, tuple):

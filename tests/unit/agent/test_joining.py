@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from itertools import islice
 
 import pytest
@@ -21,6 +22,7 @@ from registry.agent.gossip.joining import (
 from registry.agent.gossip.missing_servers import MissingServers
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
+from registry.hooks import DiscoveryFailed, DiscoveryProvider
 from registry.values.durations import SECOND
 from registry.values.members import Member, MemberStatus
 from support.servers import until
@@ -156,11 +158,33 @@ async def test_an_agent_may_stay_alone() -> None:
     assert len(pool.asked) == 6
 
 
-async def test_cloud_auto_join_is_refused_with_the_remedy() -> None:
-    pool = Pool()
-    with pytest.raises(JoinFailed, match=r"provider 'aws'.* give addresses, or a DNS name"):
-        await join_any(pool, ["provider=aws tag_key=x"], wan=False)
-    assert pool.asked == []
+def cloud_plan(*retry: str, answers: list[list[str] | Exception]) -> JoinPlan:
+    """A plan with the provider "cloud", which gives these answers in turn."""
+
+    async def discover(arguments: Mapping[str, str]) -> list[str]:
+        assert arguments == {"tag": "a b"}
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    provider = DiscoveryProvider(name="cloud", discover=discover)
+    return JoinPlan(True, (), ('provider=cloud tag="a b"', *retry), 0, 0, lambda: [provider])
+
+
+async def test_a_provider_is_asked_at_each_attempt(caplog: pytest.LogCaptureFixture) -> None:
+    pool = Pool("b")
+    answers: list[list[str] | Exception] = [DiscoveryFailed("pay"), [], ["a"], ["b", "b"]]
+    await keep_joining(pool, cloud_plan(answers=answers))
+    assert pool.asked == [("a", True), ("b", True)]
+    assert "error=provider cloud found no address: pay" in caplog.text
+    assert "error=provider cloud found no address: nothing matches" in caplog.text
+
+
+async def test_a_failing_provider_is_reported_beside_an_address_that_works(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    await keep_joining(Pool("b"), cloud_plan("b", answers=[DiscoveryFailed("pay")]))
+    assert "provider cloud found no address: pay" in caplog.text
 
 
 async def test_an_agent_joins_again_while_it_misses_servers(

@@ -55,6 +55,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
         "LoginType",
         {"name": "x", "value_names": _nothing, "verify": _nothing},
     ),
+    "registry_discovery_providers": ("DiscoveryProvider", {"name": "x", "discover": _nothing}),
     "registry_auth_methods": ("AuthMethod", {"name": "x", "authenticate": _nothing}),
     "registry_ui_panels": ("UiPanel", {"slug": "x", "title": "x", "render": _nothing}),
     "registry_dns_filters": ("DnsFilter", {"name": "x", "filter": _nothing}),
