@@ -46,7 +46,6 @@ FRAMING_HEADERS = ("content-length", "transfer-encoding")
 ENCRYPT_KEY_LENGTHS = (16, 24, 32)
 RECONNECT_TIMEOUT_NS_MIN = 8 * HOUR
 RAFT_MULTIPLIER_MAX = 10
-VALUE_BYTES_MAX = 1 << 20
 #: Lowest and highest supported version of the RPC protocol.
 PROTOCOLS = (2, 3)
 #: Where a server of HashiCorp Consul keeps its log, by version.
@@ -302,9 +301,6 @@ def _limits(config: AgentConfig) -> _Errors:
     for key, time_ns in _values(config, *keys):
         if time_ns <= 0:
             yield key, f"{key} must be above zero"
-    if config.limits.kv_max_value_size > VALUE_BYTES_MAX:
-        key = "limits.kv_max_value_size"
-        yield key, f"{key} cannot be above {VALUE_BYTES_MAX}: a Raft entry holds no larger value"
 
 
 def _log_level(config: AgentConfig) -> _Errors:

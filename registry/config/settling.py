@@ -21,6 +21,9 @@ from registry.config.rules import config_warnings, validate_config
 from registry.config.values import DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
 
+#: What fits into an entry of the log. The request of a transaction has the values in base64.
+_SIZES_MAX = {"kv_max_value_size": 1 << 20, "txn_max_req_len": 1408 << 10}
+
 #: The tags that the agent adds to `tagged_addresses`, and the fields that they repeat.
 OWN_ADDRESSES = {
     "lan": "advertise_addr",
@@ -49,6 +52,12 @@ def settle(
     values, warnings = with_tls_defaults(values), list[str]()
     base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
+    for name, most in _SIZES_MAX.items():
+        if getattr(config.limits, name) > most:
+            config = replace(config, limits=replace(config.limits, **{name: most}))
+            if values.get("limits", {}).get(name, 0) > most:
+                reason = "one entry of the replicated log holds no more"
+                warnings.append(f"limits.{name} is lowered to {most} bytes: {reason}")
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
