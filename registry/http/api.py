@@ -131,6 +131,9 @@ def _decode(raw: bytes) -> Parameters:
             pairs.append((_unescaped(name).decode("utf-8", "replace"), _unescaped(value)))
             if name not in (b"index", b"wait"):
                 unblocked.append(part)
+    # `datacenter` is the other name of `dc`, which wins. Handlers and plugins only read `dc`.
+    if not any(name == "dc" and value for name, value in pairs):
+        pairs[:0] = [("dc", value) for name, value in pairs if name == "datacenter"][:1]
     return Parameters(pairs, b"&".join(unblocked))
 
 
