@@ -30,10 +30,12 @@ class WatchType(NamedTuple):
 WATCH_TYPES: Final = {
     "key": WatchType("/v1/kv/", "key", ("stale",)),
     "keyprefix": WatchType("/v1/kv/", "prefix", ("stale",)),
-    "services": WatchType("/v1/catalog/services", optional=("stale",)),
-    "nodes": WatchType("/v1/catalog/nodes", optional=("stale",)),
-    "service": WatchType("/v1/health/service/", "service", ("stale", "tag", "passingonly")),
-    "checks": WatchType("/v1/health/", optional=("stale", "service", "state")),
+    "services": WatchType("/v1/catalog/services", optional=("stale", "filter")),
+    "nodes": WatchType("/v1/catalog/nodes", optional=("stale", "filter")),
+    "service": WatchType(
+        "/v1/health/service/", "service", ("stale", "tag", "passingonly", "filter")
+    ),
+    "checks": WatchType("/v1/health/", optional=("stale", "service", "state", "filter")),
     "event": WatchType("/v1/event/list", optional=("name",)),
     "connect_roots": WatchType(""),
     "connect_leaf": WatchType("", "service"),
@@ -86,6 +88,7 @@ def endpoint(kind: str, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
         "tag": list(given.get("tag", ())),
         "passing": given.get("passingonly"),
         "name": given.get("name"),
+        "filter": given.get("filter"),
     }
 
 
@@ -115,7 +118,6 @@ def _key(entry: Mapping[str, Any]) -> dict[str, Any]:
 def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
     given = entry["Service"]
     service = {name: given[name] for name in _SERVICE_ORDER if name in given} | given
-    service.pop("Ports", None)
     for name in ("Proxy", "Connect"):  # these come last
         service[name] = service.pop(name, {})
     return {**entry, "Service": service, "Checks": view("checks", entry["Checks"])}
@@ -124,7 +126,7 @@ def _instance(entry: Mapping[str, Any]) -> dict[str, Any]:
 def _check(check: Mapping[str, Any]) -> dict[str, Any]:
     given = check.get("Definition") or {}
     definition = {name: given.get(name, unset) for name, unset in NO_DEFINITION.items()}
-    return {**check, "Definition": definition}
+    return {**check, "Definition": definition | given}
 
 
 def event_index(event_id: str) -> int:

@@ -86,13 +86,13 @@ async def _alternatives(
     agent: AgentFacade, failover: Failover, query_name: str
 ) -> dict[str, Backend]:
     """Return the backends of the failover datacenters, in order."""
-    if not failover.nearest_n and not failover.datacenters:
+    if not failover.nearest_n and not failover.named_datacenters():
         return {}
     names = [each.name for each in await agent.datacenters.known()]
     paths = {name: agent.datacenters.path(name) for name in names if name != agent.datacenter}
     others = {name: path.acting_as(agent.token) for name, path in paths.items() if path is not None}
     chosen = dict(islice(others.items(), failover.nearest_n))
-    for name in map(str.lower, failover.datacenters or ()):
+    for name in map(str.lower, failover.named_datacenters()):
         if name in others:
             chosen.setdefault(name, others[name])
         else:

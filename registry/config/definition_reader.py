@@ -38,7 +38,7 @@ from registry.config.mistakes import KeyProblem
 from registry.hooks import CheckField, CheckType
 from registry.state.mesh.settings import SETTINGS
 from registry.values.api_names import spelled
-from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.watch_views import WATCH_TYPES
 
 #: Members that files also accept without underscores, and those that HTTP also accepts with them.
@@ -83,6 +83,7 @@ def service_kind(check_types: tuple[CheckType, ...]) -> ObjectKind:
         tagged_addresses=MapKind(_record(ServiceAddress)),
         ports=ListKind(_record(ServicePort), null_is="empty"),
         weights=_record(Weights),
+        locality=_record(Locality),
         checks=ListKind(check, null_is="skipped"),
         proxy=_mesh("Proxy"),
         connect=_mesh("Connect"),
@@ -96,6 +97,7 @@ def _service(found: dict[str, Any], source: DefinitionOrigin) -> ServiceDefiniti
     one = [] if check == CheckDefinition() else [check]
     found["checks"] = tuple(one + many if source == "http" else many + one)
     found["ports"] = tuple(found.get("ports", ()))
+    found["locality"] = found.get("locality") or None
     return ServiceDefinition(name=found.pop("name", ""), **found)
 
 

@@ -166,7 +166,11 @@ def with_minimums(
 
 def service_warnings(service: ServiceDefinition) -> list[str]:
     of_tags = islice(dns_warnings("tag", *service.tags), _TAG_WARNINGS_MAX)
-    return [*dns_warnings("service name", service.name), *of_tags]
+    warnings = [*dns_warnings("service name", service.name), *of_tags]
+    if "SidecarService" in (service.connect or ()):
+        what = f"without effect: connect.sidecar_service of service {service.name!r}"
+        warnings.append(f"{what}: no sidecar is registered, because there is no service mesh")
+    return warnings
 
 
 def dns_warnings(what: str, *names: str) -> Iterator[str]:

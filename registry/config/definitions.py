@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.values.catalog import ServiceAddress, ServicePort, Weights
+from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.durations import SECOND
 from registry.values.limits import CHECK_NAME
 
@@ -68,6 +68,8 @@ class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     meta: dict[str, str] = msgspec.field(default_factory=dict)
     port: int = 0
     ports: tuple[ServicePort, ...] = ()
+    socket_path: str = ""
+    locality: Locality | None = None
     kind: str = ""
     weights: Weights | None = None
     enable_tag_override: bool = False
@@ -93,6 +95,7 @@ class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     name: str = ""
     service_id: str = ""
     stale: bool = False
+    filter: str = ""
     handler: str = ""  # old form, run by a shell
     args: tuple[str, ...] = ()
     http_path: str = ""

@@ -145,9 +145,6 @@ no effect: redundancy zones are a feature of Consul Enterprise
 no effect: automated upgrades are a feature of Consul Enterprise
     autopilot.disable_upgrade_migration  bool  true
     autopilot.upgrade_version_tag  string
-no effect: routing by locality is a feature of Consul Enterprise
-    locality.region  string
-    locality.zone  string
 no effect: tokens for service providers are a feature of Consul Enterprise
     acl.tokens.managed_service_provider  objects
     acl.tokens.managed_service_provider.accessor_id  string

@@ -17,6 +17,7 @@ from msgspec import Struct, field
 
 from registry.plugins.settings import PluginSelection
 from registry.values.bounds import Unsigned
+from registry.values.catalog import Locality
 from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
 
 # Marks for annotations. Each sets a field of `key_table.Key`, which explains it.
@@ -387,6 +388,7 @@ class AgentConfig(Struct, frozen=True):
     limits: Annotated[LimitsConfig, flat("*")] = LimitsConfig()
     log_level: Annotated[str, RELOADS] = "INFO"
     log_json: bool = False
+    locality: Locality = Locality()
     log_file: str = ""
     log_rotate_duration_ns: int = 24 * HOUR
     log_rotate_bytes: int = 0

@@ -22,6 +22,7 @@ from registry.http.operations import (
     one_of,
     parse_bool,
 )
+from registry.values.absent_features import DEFAULT_SCOPE
 from registry.values.durations import DURATION, parse_duration
 
 #: Longest `?reason=`. It is stored with the write in the Raft log.
@@ -54,10 +55,10 @@ def uint_parameter(name: str, about: str, invalid: Refusal | None = None) -> Par
     return Parsed(name, about, UINT64, parse=parse_uint, invalid=invalid, parses_empty=True)
 
 
-def _absent(name: str, reason: str) -> Parameter:
+def _absent(name: str, reason: str, *accepted: str) -> Parameter:
     refusal = Refusal(400, f'Bad request: Invalid query parameter: "{name}" - {reason}')
-    about = "Not supported: only an empty value is accepted."
-    return Parameter(name, about, one_of(""), refusals=(refusal,))
+    about = "Not supported: other values are rejected."
+    return Parameter(name, about, one_of("", *accepted), refusals=(refusal,))
 
 
 # Everywhere
@@ -66,12 +67,14 @@ PRETTY: Final = QueryFlag("pretty", "Indent the JSON of the response.")
 
 NO_NAMESPACES = "Namespaces are a Consul Enterprise feature"
 NO_PARTITIONS = "Partitions are a Consul Enterprise feature"
+_NO_SAMENESS_GROUPS = "Sameness groups are a Consul Enterprise feature"
 #: Parameters for features that are not supported.
 ABSENT: Final = (
-    _absent("ns", NO_NAMESPACES),
-    _absent("partition", NO_PARTITIONS),
+    _absent("ns", NO_NAMESPACES, DEFAULT_SCOPE),
+    _absent("partition", NO_PARTITIONS, DEFAULT_SCOPE),
     _absent("peer", "cluster peering is not part of this registry"),
-    _absent("sg", "Sameness groups are a Consul Enterprise feature"),
+    _absent("sameness-group", _NO_SAMENESS_GROUPS),
+    _absent("sg", _NO_SAMENESS_GROUPS),
 )
 
 # The target. `registry.http.targets` reads these for the operations that declare them.
@@ -84,7 +87,7 @@ INVALID_CACHE_CONTROL: Final = Refusal(400, "Invalid Cache-Control header.")
 
 DATACENTER: Final = Parameter(
     "dc",
-    "The datacenter to query, by default the agent's own.",
+    "The datacenter to query, by default the agent's own. Its other name is `datacenter`.",
     {"type": "string", "examples": ["dc1"]},
     refusals=(NO_PATH, Refusal(500, NO_LEADER)),
 )

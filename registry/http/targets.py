@@ -44,12 +44,13 @@ from registry.http.params import (
     WAIT,
 )
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
+from registry.values.absent_features import DEFAULT_SCOPE
 
 #: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
 #: do not all return at the same time.
 JITTER_FRACTION = 16
 
-#: Endpoints that support namespaces in Consul, and here reject requests with one.
+#: Endpoints whose data has namespaces, partitions or peers in Consul. They reject such a scope.
 NAMESPACED = (
     "/v1/kv/",
     "/v1/session/",
@@ -61,6 +62,14 @@ NAMESPACED = (
     "/v1/agent/health/",
     "/v1/config",
     "/v1/internal/ui/",
+    "/v1/txn",
+    "/v1/query",
+    "/v1/acl/",
+    "/v1/coordinate/",
+    "/v1/agent/members",
+    "/v1/agent/join/",
+    "/v1/agent/force-leave/",
+    "/v1/stream",
 )
 
 _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
@@ -121,11 +130,11 @@ def _validate_no_namespace(request: ApiRequest) -> None:
     # Runs for every request; most have neither such headers nor parameters.
     if not _ABSENT_HEADERS.keys().isdisjoint(request.headers):
         for name, (shown, reason) in _ABSENT_HEADERS.items():
-            if request.headers.get(name):
+            if request.headers.get(name, "") not in ("", DEFAULT_SCOPE):
                 raise HttpError(400, f'Bad request: Invalid header: "{shown}" - {reason}')
     if not _ABSENT_NAMES.isdisjoint(request.query.names):
         for parameter in ABSENT:
-            if parameter.text_of(request):
+            if parameter.text_of(request) not in parameter.schema["enum"]:
                 raise parameter.refusals[0].error()
 
 

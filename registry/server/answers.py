@@ -159,7 +159,7 @@ async def fail_over(server: Server, call: calls.FailoverCall) -> Execution:
         raise NoPath
     failover = query.service.failover
     others = [each.name for each in await server.datacenters.known()][1:]
-    named = map(str.lower, failover.datacenters or ())
+    named = map(str.lower, failover.named_datacenters())
     if call.datacenter not in (*others[: failover.nearest_n], *named):
         raise PermissionDenied
     run = RunQuery(query=without_token(query), connect=call.query.connect)

@@ -64,6 +64,7 @@ from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import AclCommand, acl_index
 from registry.state.base import (
+    LATER_FIELDS_LEVEL,
     WOULD_SUCCEED,
     Command,
     Query,
@@ -349,6 +350,8 @@ class Server:
         not all servers know. In both cases nothing was proposed.
         """
         kind = type(command)
+        if command.has_later_fields() and self.driver.is_leader:
+            self._validate_level(LATER_FIELDS_LEVEL)
         if command.origin is not None and command.origin.is_dry_run:
             return self._dry_run(command)
         if kind.level > 1 or kind in _PREPARED_COMMANDS:

@@ -175,6 +175,10 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
         """The part of the result, which may be a `Refused`, that the token may see."""
         return value
 
+    def has_later_fields(self) -> bool:
+        """Whether a server below `LATER_FIELDS_LEVEL` would ignore a part of this command."""
+        return False
+
     def stamped(self, now_ms: int) -> Command:
         """A copy with the leader's wall-clock time and fresh ids filled in."""
         return msgspec.structs.replace(self, now_ms=now_ms)

@@ -1,4 +1,4 @@
-"""Transactions: up to 64 operations on keys, nodes, services and checks, all or nothing.
+"""Transactions: up to 128 operations on keys, nodes, services and checks, all or nothing.
 
 The result lists every failed operation with its position. If one fails, nothing is changed. First
 all operations are validated one by one, for example for a missing name or a lock delay. Only if all
@@ -45,6 +45,8 @@ from registry.values.uuids import strict_uuid_error
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
+#: Servers below `LATER_FIELDS_LEVEL` allow only this many.
+_EARLIER_OPERATIONS_MAX: Final = 64
 #: Limits for get-tree in a transaction that writes: every server reads these keys while it applies
 #: the command.
 READ_KEYS_MAX: Final = 4096
@@ -210,6 +212,13 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
 
     authorize = _authorize_each
     visible = _visible_results
+
+    def has_later_fields(self) -> bool:
+        return len(self.operations) > _EARLIER_OPERATIONS_MAX or any(
+            catalog.uses_later_fields(_target(each).record)
+            for each in self.operations
+            if not isinstance(each, KvOperation)
+        )
 
     def apply(self, tx: Transaction) -> TxnOutcome:
         if kv.is_release_due(tx):  # an ended session must hold no lock on these keys

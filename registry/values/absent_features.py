@@ -1,13 +1,16 @@
 """Fields of requests and files for features that this registry does not have.
 
 Newer clients send these fields with every request, mostly empty. An empty field is accepted. A
-field with a value is rejected, and the error names the feature.
+field with a value is rejected, and the error names the feature. All data is in the namespace and
+the partition "default", so this name is accepted, too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final
+
+DEFAULT_SCOPE: Final = "default"
 
 _MESH: Final = "the service mesh is not part of this registry"
 _PEERING: Final = "cluster peering is not part of this registry"
@@ -18,14 +21,13 @@ _REASONS: Final[Mapping[str, str]] = {
     "ai": "descriptions of AI services are not part of this registry",
     "bindvars": _TEMPLATES,
     "exposedport": _MESH,
-    "locality": "routing by locality is not part of this registry",
     "namespace": "Namespaces are a Consul Enterprise feature",
     "namespacerules": "Namespaces are a Consul Enterprise feature",
     "partition": "Partitions are a Consul Enterprise feature",
     "peer": _PEERING,
     "peername": _PEERING,
     "samenessgroup": "Sameness groups are a Consul Enterprise feature",
-    "socketpath": _MESH,
+    "sessionname": "checks that follow a session are not part of this registry",
     "templatedpolicies": _TEMPLATES,
     "tokennameformat": "names of tokens are not part of this registry",
 }
@@ -33,7 +35,9 @@ _REASONS: Final[Mapping[str, str]] = {
 
 def is_absent(name: str, value: Any) -> bool:
     """True if the field belongs to an absent feature and is empty, so that it can be ignored."""
-    return _folded(name) in _REASONS and _is_empty(value)
+    name = _folded(name)
+    is_default = value == DEFAULT_SCOPE and name in ("namespace", "partition")
+    return is_default or (name in _REASONS and _is_empty(value))
 
 
 def absence_reason(name: str) -> str:

@@ -20,6 +20,16 @@ SERF_CHECK_ID = "serfHealth"
 SERVERS_SERVICE_ID = "consul"
 
 
+class Locality(msgspec.Struct, frozen=True, gc=False):
+    """Where a node or service runs. It is only stored and returned; an empty one is false."""
+
+    region: str = ""
+    zone: str = ""
+
+    def __bool__(self) -> bool:
+        return bool(self.region or self.zone)
+
+
 class Node(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """One machine. `id` is a UUID, or "" for a node without an agent."""
 
@@ -29,6 +39,7 @@ class Node(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=Tr
     datacenter: str = ""
     tagged_addresses: dict[str, str] | None = None
     meta: dict[str, str] | None = None
+    locality: Locality | None = None
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
@@ -76,6 +87,8 @@ class Service(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults
     meta: dict[str, str] | None = None
     port: int = 0
     ports: tuple[ServicePort, ...] | None = None  # if set, `port` equals the default one of them
+    socket_path: str = ""
+    locality: Locality | None = None
     weights: Weights | None = None
     enable_tag_override: bool = False
     proxy: dict[str, Any] | None = None
@@ -109,6 +122,9 @@ class CheckSpec(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaul
     tcp_use_tls: bool = False
     udp: str = ""
     os_service: str = ""
+    h2ping: str = ""
+    h2ping_use_tls: bool = False
+    disable_redirects: bool = False
 
 
 class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):

@@ -59,7 +59,7 @@ DEFINITION: Final = Limit("definition of a service or check", 1 << 20, "bytes")
 LIST: Final = Limit("list or map", 1024, "items")
 #: The catalog stores a copy of a service's tags in each of its checks.
 COPIED_TAGS: Final = Limit("tags of a service times its checks", 4 << 20, "bytes")
-TRANSACTION: Final = Limit("transaction", 64, "operations")
+TRANSACTION: Final = Limit("transaction", 128, "operations")
 TOPICS: Final = Limit("stream", 100, "topics")
 
 # Languages
@@ -80,7 +80,7 @@ LIMITS: Final = tuple(each for each in tuple(globals().values()) if isinstance(e
 #: The fields of records, commands and queries that hold a name, and those that hold a key.
 _NAME_FIELDS: Final = frozenset(
     {"id", "name", "node", "service", "service_id", "service_name", "check_id", "session"}
-    | {"address", "datacenter", "gateway", "kind", "near", "status"}
+    | {"address", "datacenter", "gateway", "kind", "near", "status", "region", "zone"}
 )
 _KEY_FIELDS: Final = frozenset(("key", "prefix"))
 

@@ -15,11 +15,19 @@ class Template(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     remove_empty_tags: bool = False
 
 
+class FailoverTarget(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    datacenter: str = ""
+
+
 class Failover(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Datacenters to query if this one has no healthy instance."""
 
     nearest_n: int = 0
     datacenters: tuple[str, ...] | None = None
+    targets: tuple[FailoverTarget, ...] | None = None  # the newer form of `datacenters`
+
+    def named_datacenters(self) -> list[str]:
+        return [*(self.datacenters or ()), *(each.datacenter for each in self.targets or ())]
 
 
 class ServiceQuery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -227,6 +227,7 @@ def test_dns_names_of_the_other_datacenter(world: World, asked: str) -> None:
         pytest.param({"NearestN": 3}, "dc2", 1, ["far"], id="nearest"),
         pytest.param({"Datacenters": ["dc9", "DC2"]}, "dc2", 1, ["far"], id="named"),
         pytest.param({"NearestN": 1, "Datacenters": ["dc2"]}, "dc2", 1, ["far"], id="named-twice"),
+        pytest.param({"Targets": [{"Datacenter": "dc2"}]}, "dc2", 1, ["far"], id="targets"),
         pytest.param({"Datacenters": ["dc9"]}, "dc1", 0, [], id="unknown"),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,27 @@ def read_areas(folder: Path) -> list[dict[str, Any]]:
     areas = recorded_areas(folder)
     cases = {case["name"]: case for area in areas for case in area["cases"]}
     for departure in DEPARTURES:
-        for name in departure["cases"].keys() & cases.keys():
+        for name in departure.get("cases", {}).keys() & cases.keys():
             for number, changes in departure["cases"][name].items():
                 cases[name]["steps"][number - 1].update(changes)
+    for addition in filter(None, (each.get("adds") for each in DEPARTURES)):
+        for shown in extended_objects(areas, addition):
+            shown.update(addition["fields"])
     return areas
+
+
+def extended_objects(areas: list[dict[str, Any]], addition: dict[str, Any]) -> list[Any]:
+    """Return the expected objects that get the fields of a departure's `adds`."""
+    found = []
+    for steps in (case["steps"] for area in areas for case in area["cases"]):
+        started = {step["start"]: step for step in steps if "start" in step}
+        for step in steps:
+            if re.match(addition["to"], started.get(step.get("join"), step).get("do", "")):
+                found += _objects_with(addition["beside"], step.get("expect"))
+    return found
+
+
+def _objects_with(field: str, value: Any) -> list[Any]:
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    below = [each for part in parts for each in _objects_with(field, part)]
+    return [value, *below] if isinstance(value, dict) and field in value else below

@@ -3,6 +3,8 @@
 # `what` and `why` are a row of "Departures on purpose" in registry/docs/compatibility.md, word for
 # word. `cases` names each case, and in it the steps by the numbers that a failing replay prints.
 # The keys given for a step replace the recorded ones; the other keys and steps still count.
+# `adds` is for a new field in many answers: in the steps whose request matches `to`, each expected
+# object that has the field `beside` also has `fields`.
 
 - what: A transaction knows the verb `get-or-empty`
   why: Today's Consul has it, and newer clients use it
@@ -15,6 +17,28 @@
             Results:
             - KV: {LockIndex: 0, Key: '${p}/none', Flags: 0, Value: null, CreateIndex: 0, ModifyIndex: 0}
             <more>: true
+
+- what: A transaction has up to 128 operations
+  why: Today's Consul allows them
+  cases:
+    txn-too-many:
+      3:
+        expect: {status: 200, json: {Errors: null, <more>: true}}
+
+- what: An agent shows its services with their `Datacenter`
+  why: Today's Consul has it
+  adds:
+    to: GET /v1/agent/(service|health/service)
+    beside: EnableTagOverride
+    fields: {Datacenter: '${dc}'}
+
+- what: A session with a `Namespace` is refused
+  why: Consul ignores it, so the session would lock the keys of all clients
+  cases:
+    err-namespace-body:
+      2:
+        save: {}
+        expect: {status: 400, text: '<re:.*Namespaces are a Consul Enterprise feature>'}
 
 - what: Checks in the catalog get the new name and tags of their service
   why: Old tags mislead filters and readers

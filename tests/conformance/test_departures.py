@@ -6,7 +6,7 @@ import hashlib
 import re
 from pathlib import Path
 
-from conformance.departures import DEPARTURES, recorded_areas
+from conformance.departures import DEPARTURES, extended_objects, recorded_areas
 
 HERE = Path(__file__).resolve().parent
 SETS = ("cases", "cases-acl", "cli", "cli-acl")
@@ -23,8 +23,9 @@ def test_each_departure_changes_recorded_steps() -> None:
     areas = [area for name in SETS for area in recorded_areas(HERE / name)]
     steps = {case["name"]: case["steps"] for area in areas for case in area["cases"]}
     for departure in DEPARTURES:
-        assert departure["cases"], departure["what"]
-        for name, changed in departure["cases"].items():
+        adds = departure.get("adds")
+        assert extended_objects(areas, adds) if adds else departure["cases"], departure["what"]
+        for name, changed in departure.get("cases", {}).items():
             for number, changes in changed.items():
                 recorded = steps[name][number - 1]
                 assert recorded | changes != recorded, f"{name}, step {number}"

@@ -83,6 +83,9 @@ async def test_another_datacenter_checks_the_token() -> None:
         ):
             await here.ok("POST query", body={"Name": name, "Token": captured, "Service": service})
             assert len((await here.ok(f"GET query/{name}/execute", sent))["Nodes"]) == count
+        service["Failover"] = {"Targets": [{"Datacenter": "dc2"}]}
+        await here.ok("POST query", body={"Name": "t", "Token": ROOT, "Service": service})
+        assert len((await here.ok("GET query/t/execute", ""))["Nodes"]) == 1
         await here.ok(
             "POST query", body={"Name": "d", "Token": ROOT, "Service": {"Service": "web"}}
         )

@@ -15,7 +15,7 @@ import msgspec
 from .store import NotKept, Version
 
 #: Maximum number of operations in a transaction of the registry.
-OPERATIONS_MAX = 64
+OPERATIONS_MAX = 128
 
 
 class Present(msgspec.Struct, frozen=True):

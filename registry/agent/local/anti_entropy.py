@@ -495,12 +495,13 @@ def node_registration(config: AgentConfig, node_id: str) -> Register:
         datacenter=config.datacenter,
         tagged_addresses=dict(sorted(config.tagged_addresses.items())),
         node_meta={"consul-network-segment": "", **config.node_meta},  # every Consul node has it
+        locality=config.locality or None,
     )
 
 
 def _same_node(ours: Register, theirs: Node) -> bool:
-    known = theirs.id, theirs.address, theirs.tagged_addresses or {}, theirs.meta
-    return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta)
+    known = theirs.id, theirs.address, theirs.tagged_addresses or {}, theirs.meta, theirs.locality
+    return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta, ours.locality)
 
 
 def _catalog_service(service: LocalService) -> Service:
@@ -515,6 +516,8 @@ def _catalog_service(service: LocalService) -> Service:
         meta=given.meta or None,
         port=given.port,
         ports=given.ports or None,
+        socket_path=given.socket_path,
+        locality=given.locality,
         weights=given.weights or Weights(),
         enable_tag_override=given.enable_tag_override,
         proxy=given.proxy,

@@ -38,7 +38,13 @@ def complete_service(definition: ServiceDefinition) -> ServiceDefinition:
         tagged_addresses=_tagged_addresses(definition),
         checks=(),
         proxy=_proxy(definition.proxy),
+        connect=_without_sidecar(definition.connect),
     )
+
+
+def _without_sidecar(connect: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Keep the sidecar's definition out of the catalog: it can contain a token."""
+    return connect and {name: value for name, value in connect.items() if name != "SidecarService"}
 
 
 def _proxy(proxy: dict[str, Any] | None) -> dict[str, Any] | None:

@@ -138,6 +138,6 @@ def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[Confi
             yield ConfigError(str(problem), field=f"check {check.id}")
     for watch in loaded.watches:
         try:
-            make_handler(watch, config.datacenter, plugins)
+            make_handler(watch, plugins)
         except ConfigError as problem:
             yield problem

@@ -94,18 +94,16 @@ class HttpHandler:
         logger.debug("watch handler output: path=%s output=%s", path, output.marked_text())
 
 
-def make_handler(definition: WatchDefinition, datacenter: str, plugins: Plugins) -> Any:
+def make_handler(definition: WatchDefinition, plugins: Plugins) -> Any:
     """Return the function that receives the results of a watch; None if it needs the service mesh.
 
-    Raises `ConfigError` if an agent in `datacenter` cannot run the watch or its handler.
+    Raises `ConfigError` if the agent cannot run the watch or its handler.
     """
     values = {name: getattr(definition, WATCH_FIELDS[name].name) for name in PARAMETERS}
     if error := watch_error(definition.type, {name: each for name, each in values.items() if each}):
         raise ConfigError(error, field="watches")
     if not WATCH_TYPES[definition.type].path:
         return None
-    if definition.datacenter and definition.datacenter.lower() != datacenter.lower():
-        raise ConfigError(f"No path to datacenter {definition.datacenter}", field="watches")
     key = handler_key(definition)
     if not key:
         raise ConfigError("a watch needs args, handler or http_handler_config", field="watches")

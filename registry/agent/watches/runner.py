@@ -29,8 +29,8 @@ from registry.watch_views import SeenEvents
 
 logger = logging.getLogger("registry.agent")
 
-#: Converts a value of a source to the API's JSON. The first argument is the type of the watch.
-Render = Callable[[str, Any], bytes]
+#: Converts a value of a source to the API's JSON, and applies the watch's filter.
+Render = Callable[[WatchDefinition, Any], Awaitable[bytes]]
 
 
 @dataclass(eq=False, slots=True)
@@ -105,7 +105,7 @@ class Watches:
         """Create watches without running them. Raises `ConfigError`."""
         made: list[Watch] = []
         for each in definitions:
-            handle = make_handler(each, self._facade.datacenter, self._facade.plugins)
+            handle = make_handler(each, self._facade.plugins)
             if handle is None:
                 text = "watch ignored, the service mesh is not supported: type=%s"
                 logger.warning(text, each.type)
@@ -127,7 +127,7 @@ class Watches:
                     failures, logged = 0, ""
                     if kind == "event":
                         await self._handle_events(watch, index, value)
-                    elif (data := self._render(kind, value)) != watch.last_data:
+                    elif (data := await self._render(watch.definition, value)) != watch.last_data:
                         await self._call_handler(watch, index, data)
             except RegistryError as error:
                 failures += 1
@@ -141,7 +141,7 @@ class Watches:
         new = watch.seen_events.take_new(listed)
         if new or watch.last_data is None:
             await self._handled.add(event["ID"] for event in new)
-            await self._call_handler(watch, index, self._render("event", new))
+            await self._call_handler(watch, index, await self._render(watch.definition, new))
 
     async def _call_handler(self, watch: Watch, index: int, data: bytes) -> None:
         try:

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from registry.agent.access.revocation import until_rights_change
 from registry.agent.facade import AgentFacade
 from registry.config.definitions import WatchDefinition
+from registry.errors import NoPath
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
-from registry.state.catalog.queries import ListNodes, ListServices
+from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.watch_views import event_index
@@ -30,7 +31,7 @@ Results = AsyncIterator[tuple[int, Any]]
 _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
     "key": lambda watch: KvGet(key=watch.key.encode("utf-8", "surrogateescape")),
     "keyprefix": lambda watch: KvList(prefix=watch.prefix.encode("utf-8", "surrogateescape")),
-    "services": lambda watch: ListServices(),
+    "services": lambda watch: ListInstances() if watch.filter else ListServices(),
     "nodes": lambda watch: ListNodes(),
     "service": lambda watch: ServiceHealth(
         name=watch.service, tags=watch.tags or None, passing_only=watch.passing_only
@@ -46,10 +47,14 @@ _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
 def results(watch: WatchDefinition, facade: AgentFacade) -> Results:
     """Yield indexes and values; a value may equal the previous one. Raises `RegistryError`."""
     facade = facade.acting_as(watch.token or facade.tokens.default)
-    if watch.type == "event":
-        return _events(facade, watch.name)
     if watch.type == "agent_service":
         return _local_service(facade, watch.service_id)
+    if (name := watch.datacenter.lower()) not in ("", facade.datacenter):
+        if (there := facade.elsewhere(name)) is None:
+            raise NoPath
+        facade = there
+    if watch.type == "event":
+        return _events(facade, watch.name)
     return _blocking_reads(facade, watch)
 
 
@@ -96,4 +101,4 @@ async def _local_service(facade: AgentFacade, service_id: str) -> Results:
         else:
             seen = service.definition
             (await facade.rights()).validate("service", seen.name, "read")
-            yield next(indexes), service
+            yield next(indexes), (service, facade.datacenter)

@@ -51,9 +51,11 @@ from registry.http.reads import apply_filter, filter_of
 from registry.http.shapes.catalog_views import (
     AddressView,
     CheckView,
+    LocalityView,
     NodeServiceView,
     PortView,
     WeightsView,
+    locality_view,
     ports_view,
 )
 from registry.http.shapes.definition_schemas import service_schema
@@ -113,12 +115,15 @@ class AgentServiceView(View, frozen=True):
     port: int
     ports: list[PortView] | UnsetType
     address: str
+    socket_path: str | UnsetType
     tagged_addresses: dict[str, AddressView] | UnsetType
     weights: WeightsView
     enable_tag_override: bool
     content_hash: str | UnsetType
     proxy: dict[str, Any] | UnsetType
     connect: dict[str, Any] | UnsetType
+    datacenter: str
+    locality: LocalityView | UnsetType
 
 
 class ServiceHealthView(View, frozen=True):
@@ -144,7 +149,7 @@ def _health_answers(shape: Any) -> tuple[Answer, ...]:
     )
 
 
-def agent_service_view(service: LocalService) -> AgentServiceView:
+def agent_service_view(service: LocalService, datacenter: str) -> AgentServiceView:
     given = service.definition
     weights = given.weights
     addresses = {
@@ -167,6 +172,9 @@ def agent_service_view(service: LocalService) -> AgentServiceView:
         content_hash=UNSET,
         proxy=proxy_view(given.proxy, local=True) if given.kind in _PROXY_KINDS else UNSET,
         connect={"Native": True} if native else UNSET,
+        socket_path=given.socket_path or UNSET,
+        datacenter=datacenter,
+        locality=locality_view(given.locality),
     )
 
 
@@ -206,7 +214,7 @@ def sync_token(request: ApiRequest) -> str:
 async def services(request: ApiRequest) -> ApiResponse:
     """Return the services of this agent by id."""
     rights, found = FilteringRights(await request.agent.rights()), request.agent.local.services
-    views = [agent_service_view(found[service_id]) for service_id in sorted(found)]
+    views = [agent_service_view(found[key], request.agent.datacenter) for key in sorted(found)]
     views = [view for view in views if rights.allows("service", view.service, "read")]
     fits = await filter_of(request, NodeServiceView)
     response = json_response({view.id: view for view in apply_filter(fits, views)})
@@ -233,7 +241,7 @@ async def service(request: ApiRequest) -> ApiResponse:
             if (found := local.service(request.argument)) is None:
                 raise _UNKNOWN.error(request.argument)
             LocalRights(local, rights).validate_service(request.argument, "read")
-            view = agent_service_view(found)
+            view = agent_service_view(found, request.agent.datacenter)
             found_hash = content_hash(view)
             left = deadline - time.monotonic()
             if found_hash != known_hash or left <= 0:
@@ -311,7 +319,7 @@ def service_health(
         MAINTENANCE if is_maintenance_id(check.check_id) else check.status for check in checks
     )
     shown = [_health_check(check, local.node_name) for check in checks if rights.shows(check)]
-    return ServiceHealthView(status, agent_service_view(found), shown)
+    return ServiceHealthView(status, agent_service_view(found, local.config.datacenter), shown)
 
 
 def worst(statuses: Iterable[str]) -> str:

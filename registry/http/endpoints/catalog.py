@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypedDict
 
 import msgspec
@@ -49,6 +50,7 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.views import View
 from registry.http.targets import in_datacenter, with_origin, write
+from registry.server.reading.filters import Predicate
 from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
     ListInstances,
@@ -56,6 +58,7 @@ from registry.state.catalog.queries import (
     ListServices,
     NodeServices,
     NodeServicesResult,
+    ServiceInstance,
     ServiceNodes,
 )
 from registry.state.mesh.entries import GatewayService, GatewayServices
@@ -106,8 +109,8 @@ _UNREGISTRABLE = rejections(
 @routes.put(
     "/v1/catalog/register",
     REASON,
+    DATACENTER,
     json_body(object_schema(REGISTER_FIELDS)),
-    *DATACENTER.refusals,
     *_UNREGISTRABLE,
 )
 async def register(request: ApiRequest) -> bool:
@@ -120,9 +123,9 @@ async def register(request: ApiRequest) -> bool:
 @routes.put(
     "/v1/catalog/deregister",
     REASON,
+    DATACENTER,
     json_body(object_schema(DEREGISTER_FIELDS)),
     Refusal(500, "Must provide node"),
-    *DATACENTER.refusals,
 )
 async def deregister(request: ApiRequest) -> bool:
     """Deregister a node, or one of its services or checks."""
@@ -166,15 +169,22 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
     """The same, but only the instances that match the filter count."""
     query = ListInstances(node_meta=node_meta(request))
     meta, fits = await ask_filtered(request, query, ServiceNodeView)
+    return read_response(request, query, meta, await tags_by_name(meta.value, fits))
+
+
+async def tags_by_name(
+    instances: Iterable[ServiceInstance], fits: Predicate | None
+) -> dict[str, list[str]]:
+    """Return the names of the services, each with the tags of its instances that match."""
 
     def names(pace: Pace) -> dict[str, list[str]]:
         tags: dict[str, set[str]] = {}
-        for instance in pace.through(meta.value):
+        for instance in pace.through(instances):
             for shown in apply_filter(fits, (service_node_view(instance),)):
                 tags.setdefault(shown.service_name, set()).update(shown.service_tags)
         return {name: sorted(tags[name]) for name in sorted(tags)}
 
-    return read_response(request, query, meta, await in_background(names))
+    return await in_background(names)
 
 
 @routes.get("/v1/catalog/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, FILTER)

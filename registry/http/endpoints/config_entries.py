@@ -81,17 +81,18 @@ async def get(request: ApiRequest) -> ApiResponse:
 
 
 @routes.delete(
-    "/v1/config/", *_ENTRY, KNOWN_DATACENTER, _UNKNOWN_KIND, *rejections(*entries.CONFLICTS)
+    "/v1/config/", *_ENTRY, KNOWN_DATACENTER, CAS, _UNKNOWN_KIND, *rejections(*entries.CONFLICTS)
 )
-async def delete(request: ApiRequest) -> dict[str, str]:
-    """Delete an entry."""
+async def delete(request: ApiRequest) -> dict[str, str] | bool:
+    """Delete an entry. With `cas`, return whether it was deleted."""
     kind, slash, name = valid_text(request.argument).partition("/")
     if not slash:
         raise HttpError(404, "Must provide both a kind and name to delete")
     if kind not in entries.ENTRY_KINDS:
         raise _UNKNOWN_KIND.error(kind)
+    cas_index = CAS.of(request) if CAS.text_of(request) else None
     command = entries.DeleteConfigEntry(
-        kind=kind, name=entries.stored_name(kind, name), must_fit=True
+        kind=kind, name=entries.stored_name(kind, name), cas_index=cas_index, must_fit=True
     )
-    await write(request, command)
-    return {}
+    is_deleted = await write(request, command)
+    return {} if cas_index is None else bool(is_deleted)

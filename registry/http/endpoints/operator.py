@@ -34,6 +34,7 @@ _NO_PEER = {
 _MESH_KINDS = (
     "api-gateway",
     "connect-proxy",
+    "inference-gateway",
     "ingress-gateway",
     "mesh-gateway",
     "terminating-gateway",

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from registry.agent import prepared_queries
 from registry.errors import NoPath
@@ -55,11 +55,12 @@ from registry.http.reads import (
 from registry.http.shapes.body_readers import (
     fields,
     fields_of,
-    many,
     object_schema,
     read_body,
+    record,
     struct,
     text,
+    unless_empty,
 )
 from registry.http.shapes.catalog_views import (
     CheckView,
@@ -72,8 +73,9 @@ from registry.http.shapes.catalog_views import (
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.access.prepared import validate_query_write
-from registry.state.base import ReadResult, Refused
+from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.state.catalog.health import InstanceHealth
+from registry.state.catalog.queries import FindAddress
 from registry.state.prepared import (
     CreateQuery,
     DeleteQuery,
@@ -87,7 +89,13 @@ from registry.state.prepared import (
     query_error,
 )
 from registry.values.durations import MILLISECOND
-from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery, Template
+from registry.values.prepared_query import (
+    Failover,
+    FailoverTarget,
+    PreparedQuery,
+    ServiceQuery,
+    Template,
+)
 
 routes = Routes()
 
@@ -144,9 +152,14 @@ class TemplateView(View, frozen=True):
     pass
 
 
+class TargetView(View, frozen=True):
+    peer: str
+    datacenter: str
+
+
 @derived_from(Failover)
 class FailoverView(View, frozen=True):
-    pass
+    targets: list[TargetView] | UnsetType
 
 
 @derived_from(ServiceQuery)
@@ -194,7 +207,9 @@ class ExplanationView(View, frozen=True):
 
 
 def query_view(query: PreparedQuery) -> QueryView:
-    service = ServiceQueryView.of(query.service, failover=FailoverView.of(query.service.failover))
+    targets = [TargetView("", each.datacenter) for each in query.service.failover.targets or ()]
+    failover = FailoverView.of(query.service.failover, targets=targets or UNSET)
+    service = ServiceQueryView.of(query.service, failover=failover)
     template = TemplateView.of(query.template)
     return QueryView.of(query, template=template, service=service, dns_ttl=DnsView(query.dns_ttl))
 
@@ -212,21 +227,11 @@ def _found_view(found: InstanceHealth) -> FoundView:
     )
 
 
-_read_target = struct(lambda datacenter="": datacenter, fields(datacenter=text))
-
-
-def _failover(targets: Sequence[str] = (), **given: Any) -> Failover:
-    """`Targets` is the newer form of `Datacenters`. Peers as targets are already rejected."""
-    if targets:
-        given["datacenters"] = (*given.get("datacenters", ()), *filter(None, targets))
-    return Failover(**given)
-
-
-_read_failover = struct(_failover, fields_of(Failover, targets=many(_read_target)))
+_read_failover = record(Failover, targets=unless_empty(tuple[FailoverTarget, ...]))
 _FIELDS = fields_of(
     PreparedQuery,
     "dns_ttl",
-    service=struct(ServiceQuery, fields_of(ServiceQuery, failover=_read_failover)),
+    service=record(ServiceQuery, failover=_read_failover),
     dns=struct(lambda ttl="": ttl, fields(ttl=text)),
 )
 _BODY = json_body(object_schema(_FIELDS))
@@ -353,6 +358,11 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
     options = msgspec.structs.replace(request.options, min_index=0, wait_ms=0)
     try:
         ran = await prepared_queries.execute(request.agent, query, options)
+        found = ran.meta.value
+        is_by_address = isinstance(found, Execution) and (near or found.query.service.near) == "_ip"
+        if is_by_address and (owner := await _node_of_client(request, options)):
+            nearer = msgspec.structs.replace(query, near=owner)
+            ran = await prepared_queries.execute(request.agent, nearer, options)
     except NoPath as problem:
         raise refused_read(NO_PATH.error()) from problem
     meta = ran.meta
@@ -372,6 +382,14 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         *_about_read(meta),
     )
     return read_response(request, query, meta, result)
+
+
+async def _node_of_client(request: ApiRequest, options: ReadOptions) -> str:
+    """Return the node that has the client's address, or "". It only decides an order."""
+    forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
+    query = FindAddress(address=forwarded or request.client[0])
+    nodes = (await request.agent.read(query, options)).value.nodes if query.address else ()
+    return nodes[0] if nodes else ""
 
 
 async def _explain(request: ApiRequest, name: str) -> ApiResponse:

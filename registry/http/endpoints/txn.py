@@ -37,7 +37,7 @@ from registry.http.shapes.body_readers import (
     struct,
     text,
 )
-from registry.http.shapes.catalog_bodies import CHECK_FIELDS, SERVICE_FIELDS
+from registry.http.shapes.catalog_bodies import read_check, read_node, read_service
 from registry.http.shapes.catalog_views import (
     CheckView,
     NodeServiceView,
@@ -67,7 +67,7 @@ from registry.state.txn import (
     TxnRead,
     is_write,
 )
-from registry.values.catalog import Check, CheckSpec, Node, Service
+from registry.values.catalog import Check, Node, Service
 from registry.values.durations import MILLISECOND
 
 routes = Routes()
@@ -80,32 +80,6 @@ _LARGE_VALUE: Final = Refusal(413, 'Value for key "…" is too large (… > … 
 _ROWS_MAX = 500
 
 _LENGTH_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#txn_max_req_len"
-
-
-#: Fields of a check's definition that a transaction uses. A registration uses all.
-_OF_DEFINITION: Final = (
-    "http",
-    "tls_skip_verify",
-    "header",
-    "method",
-    "body",
-    "tcp",
-    "interval_ns",
-    "timeout_ns",
-    "deregister_critical_service_after_ns",
-)
-
-
-def _service(**given: Any) -> Service:
-    """Return the service without the fields that only a registration uses."""
-    unused = ("kind", "tagged_addresses", "proxy", "connect", "create_index", "content_hash")
-    return Service(**{name: value for name, value in given.items() if name not in unused})
-
-
-def _check(**given: Any) -> Check:
-    spec = given.pop("definition", CheckSpec())
-    known = CheckSpec(**{name: getattr(spec, name) for name in _OF_DEFINITION})
-    return msgspec.structs.replace(Check(**given), definition=known, type="", create_index=0)
 
 
 def _kv(
@@ -129,11 +103,9 @@ _OPERATION_FIELDS: Final[Fields] = fields(
             **fields(secret=flag),
         },
     ),
-    node=record(NodeOperation),
-    service=record(
-        ServiceOperation, service=struct(_service, {**SERVICE_FIELDS, **fields(content_hash=text)})
-    ),
-    check=record(CheckOperation, check=struct(_check, CHECK_FIELDS)),
+    node=record(NodeOperation, node=read_node),
+    service=record(ServiceOperation, service=read_service),
+    check=record(CheckOperation, check=read_check),
 )
 
 _OPERATIONS_SCHEMA: Final = {
@@ -286,9 +258,9 @@ def _operations(request: ApiRequest, items: Sequence[Any]) -> tuple[TxnOperation
         ]
     except BodyError as problem:
         raise _UNREADABLE.error(str(problem)) from None
-    kinds = _OPERATION_FIELDS.keys()  # of several in one entry, the first counts
-    found = (next((each[kind] for kind in kinds if kind in each), None) for each in given)
-    return tuple(_completed(request, operation) for operation in found if operation is not None)
+    if any(len(each) > 1 for each in given):
+        raise _UNREADABLE.error("an operation has only one of KV, Node, Service and Check")
+    return tuple(_completed(request, operation) for each in given for operation in each.values())
 
 
 def _completed(request: ApiRequest, operation: TxnOperation) -> TxnOperation:

@@ -167,8 +167,17 @@ def mapping(read: JsonReader) -> JsonReader:
     return read_mapping
 
 
+def unless_empty(hint: Any) -> JsonReader:
+    """Return a reader of this type that gives None for an empty value, as if it were not set."""
+    read = _reader_of(hint)
+    return JsonReader(lambda value, path: read(value, path) or None, read.schema)
+
+
 def struct(kind: Callable[..., Any], table: Fields, *, lenient: bool = False) -> JsonReader:
-    """Return a reader of an object as `kind(**fields)`. `lenient` ignores unknown fields."""
+    """Return a reader of an object as `kind(**fields)`.
+
+    `lenient` ignores unknown fields, but not those of absent features.
+    """
 
     @reader(**object_schema(table))
     def read_struct(value: Any, path: str) -> Any:
@@ -241,9 +250,10 @@ def read_fields(value: Any, table: Fields, path: str, *, lenient: bool = False) 
     for key, item in value.items():
         field = table.get(key.lower())
         if field is None:
-            if lenient or is_absent(key, item):
+            reason = absence_reason(key)
+            if is_absent(key, item) or (lenient and not reason):
                 continue
-            raise BodyError(f'json: unknown field "{key}"{absence_reason(key)}')
+            raise BodyError(f'json: unknown field "{key}"{reason}')
         if item is not None:
             found[field.name] = field.read.read(item, f"{path}.{key}")
     return found

@@ -2,46 +2,59 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from registry.http.api import ApiRequest
 from registry.http.shapes.body_readers import (
     Field,
-    JsonReader,
     fields_of,
     many,
     read_body,
     record,
     struct,
     text,
+    unless_empty,
     unsigned,
 )
 from registry.http.shapes.mesh_settings import read_connect, read_proxy
 from registry.state.catalog.commands import Deregister, Register
-from registry.values.catalog import Check, CheckSpec, Service, ServicePort
+from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort
 
-_PORTS = many(record(ServicePort))
+_read_locality = unless_empty(Locality)
+read_node = record(Node, locality=_read_locality)
 
-SERVICE_FIELDS = {
+_SERVICE_FIELDS = {
     **fields_of(
         Service,
         "node",
         "name",
-        ports=JsonReader(lambda value, path: tuple(_PORTS(value, path)) or None, _PORTS.schema),
+        ports=unless_empty(tuple[ServicePort, ...]),
+        locality=_read_locality,
         proxy=read_proxy,
         connect=read_connect,
+        content_hash=text,
+        datacenter=text,
     ),
     "service": Field("name", text, "Service"),
 }
-_read_definition = struct(CheckSpec, fields_of(CheckSpec, output_max_size=unsigned), lenient=True)
-CHECK_FIELDS = fields_of(Check, definition=_read_definition)
 
-_read_check = struct(Check, CHECK_FIELDS)
+
+def _service(content_hash: str = "", datacenter: str = "", **given: Any) -> Service:
+    """Ignore what an agent adds when it shows a service: clients send such a service back."""
+    return Service(**given)
+
+
+read_service = struct(_service, _SERVICE_FIELDS)
+_read_definition = struct(CheckSpec, fields_of(CheckSpec, output_max_size=unsigned), lenient=True)
+read_check = struct(Check, fields_of(Check, definition=_read_definition))
 
 REGISTER_FIELDS = fields_of(
     Register,
     "keep_node_details",
-    service=struct(Service, SERVICE_FIELDS),
-    check=_read_check,
-    checks=many(_read_check),
+    locality=_read_locality,
+    service=read_service,
+    check=read_check,
+    checks=many(read_check),
     token=text,
     create_index=unsigned,
     modify_index=unsigned,
@@ -55,7 +68,7 @@ DEREGISTER_FIELDS = fields_of(
 
 
 async def read_registration(request: ApiRequest) -> Register:
-    """Read a registration from the body. The datacenter defaults to this agent's."""
+    """Read a registration from the body. The datacenter defaults to that of the request."""
     given = await read_body(request, REGISTER_FIELDS, "RegisterRequest")
     for unused in ("token", "create_index", "modify_index"):
         given.pop(unused, None)

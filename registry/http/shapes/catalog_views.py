@@ -19,8 +19,13 @@ from registry.state.catalog.health import InstanceHealth
 from registry.state.catalog.queries import ServiceInstance
 from registry.urls import MASK, shown_url, sounds_secret, with_shown_urls
 from registry.values.api_names import spelled
-from registry.values.catalog import Check, CheckSpec, Node, Service, ServicePort, Weights
+from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort, Weights
 from registry.values.durations import format_duration
+
+
+class LocalityView(View, frozen=True):
+    region: str
+    zone: str
 
 
 class NodeView(View, frozen=True):
@@ -30,6 +35,7 @@ class NodeView(View, frozen=True):
     datacenter: str
     tagged_addresses: dict[str, str] | None
     meta: dict[str, str] | None
+    locality: LocalityView | UnsetType
     create_index: int
     modify_index: int
 
@@ -78,6 +84,8 @@ class NodeServiceView(View, frozen=True):
     meta: dict[str, str] | None
     port: int
     ports: list[PortView] | UnsetType
+    socket_path: str | UnsetType
+    locality: LocalityView | UnsetType
     weights: WeightsView
     enable_tag_override: bool
     proxy: ProxySettings
@@ -105,6 +113,8 @@ class ServiceNodeView(View, frozen=True):
     service_meta: dict[str, str]
     service_port: int
     service_ports: list[PortView] | UnsetType
+    service_socket_path: str | UnsetType
+    service_locality: LocalityView | UnsetType
     service_enable_tag_override: bool
     service_proxy: ProxySettings
     service_connect: ConnectSettings
@@ -136,6 +146,7 @@ def node_view(node: Node) -> NodeView:
         node.datacenter,
         node.tagged_addresses,
         node.meta,
+        locality_view(node.locality),
         node.create_index,
         node.modify_index,
     )
@@ -154,6 +165,8 @@ def service_view(service: Service, *, null_tags: bool = False) -> NodeServiceVie
         service.meta,
         service.port,
         ports_view(service.ports),
+        service.socket_path or UNSET,
+        locality_view(service.locality),
         WeightsView(weights.passing, weights.warning),
         service.enable_tag_override,
         proxy_view(service.proxy),
@@ -170,6 +183,10 @@ def _addresses(service: Service) -> dict[str, AddressView] | UnsetType:
         name: AddressView(each.address, each.port)
         for name, each in service.tagged_addresses.items()
     }
+
+
+def locality_view(locality: Locality | None) -> LocalityView | UnsetType:
+    return UNSET if locality is None else LocalityView(locality.region, locality.zone)
 
 
 def ports_view(ports: Sequence[ServicePort] | None) -> list[PortView] | UnsetType:
@@ -198,6 +215,8 @@ def service_node_view(found: ServiceInstance) -> ServiceNodeView:
         service.meta or {},
         service.port,
         ports_view(service.ports),
+        service.socket_path or UNSET,
+        locality_view(service.locality),
         service.enable_tag_override,
         proxy_view(service.proxy),
         service.connect or {},
@@ -233,7 +252,7 @@ def instance_view(found: InstanceHealth) -> InstanceView:
 
 
 #: Fields of `CheckSpec` with their names in the API.
-_NAMES = {name: spelled(name) for name in CheckSpec.__struct_fields__}
+_NAMES = {name: spelled(name) for name in CheckSpec.__struct_fields__} | {"h2ping": "H2PING"}
 #: Shown as text with a unit. The TTL is shown as a number, as in Consul.
 _TIMES = {name for name in _NAMES if name.endswith("_ns")} - {"ttl_ns"}
 

@@ -82,6 +82,7 @@ from registry.values.catalog import (
     SERF_CHECK_ID,
     Check,
     CheckSpec,
+    Locality,
     Node,
     Service,
     Weights,
@@ -97,7 +98,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     """Register a node, optionally with one service on it and with checks, all or nothing.
 
     Returns True or `Refused`. `skip_node_update` keeps an existing node unchanged.
-    `keep_node_details` keeps its tagged addresses and metadata, for callers that do not know them.
+    `keep_node_details` keeps its tagged addresses, metadata and locality, for callers without them.
     `checks` may omit the node name. The ids of services and checks default to their names.
     """
 
@@ -107,6 +108,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     datacenter: str = ""
     tagged_addresses: dict[str, str] | None = None
     node_meta: dict[str, str] | None = None
+    locality: Locality | None = None
     skip_node_update: bool = False
     keep_node_details: bool = False
     service: Service | None = None
@@ -124,6 +126,9 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         for check in self.checks:
             validate_check_write(rights, reader, self.node, check, beside)
 
+    def has_later_fields(self) -> bool:
+        return bool(self.locality) or any(map(uses_later_fields, (self.service, *self.checks)))
+
     def apply(self, tx: Transaction) -> bool | Refused:
         if refused := node_refusal(self.node, self.id):
             return refused
@@ -136,9 +141,10 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
         existing = get_node(reader, self.node)
         if existing is not None and self.skip_node_update:
             return None
-        tagged_addresses, meta = self.tagged_addresses, self.node_meta
+        tagged_addresses, meta, locality = self.tagged_addresses, self.node_meta, self.locality
         if existing is not None and self.keep_node_details:
             tagged_addresses, meta = existing.tagged_addresses, existing.meta
+            locality = existing.locality
         node = Node(
             node=self.node,
             id=self.id,
@@ -146,6 +152,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             datacenter=self.datacenter,
             tagged_addresses=tagged_addresses,
             meta=meta,
+            locality=locality,
         )
         return None if _is_same(node, existing) else node
 
@@ -294,6 +301,16 @@ def prepare_service(service: Service) -> Service | Refused:
     return service
 
 
+def uses_later_fields(record: Node | Service | Check | None) -> bool:
+    """Whether the record sets a field that servers below `LATER_FIELDS_LEVEL` do not store."""
+    if isinstance(record, Check):
+        spec = record.definition
+        return bool(spec.h2ping or spec.h2ping_use_tls or spec.disable_redirects)
+    if isinstance(record, Service) and record.socket_path:
+        return True
+    return record is not None and bool(record.locality)
+
+
 def _check_type(spec: CheckSpec) -> str:
     """The type of check that a definition describes: the first one that matches, or ""."""
     timed = spec.interval_ns > 0
@@ -306,6 +323,7 @@ def _check_type(spec: CheckSpec) -> str:
         ("alias", bool(spec.alias_node or spec.alias_service)),
         ("docker", bool(spec.script_args and spec.docker_container_id) and timed),
         ("script", bool(spec.script_args)),
+        ("h2ping", bool(spec.h2ping) and timed),
     )
     return next((kind for kind, fits in kinds if fits), "")
 

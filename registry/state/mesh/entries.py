@@ -220,10 +220,12 @@ class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True)
     """Remove an entry. Returns True, also if it does not exist.
 
     With `must_fit` the command is `Refused` if the other entries contradict each other without it.
+    With a `cas_index` it returns False unless the entry exists and has this ModifyIndex.
     """
 
     kind: str
     name: str
+    cas_index: Unsigned | None = None
     must_fit: bool = False
 
     visible = _without_other_services
@@ -231,9 +233,13 @@ class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True)
     def authorize(self, rights: Rights, reader: Reader) -> None:
         _validate_write(rights, reader, self.kind, self.name)
 
+    def has_later_fields(self) -> bool:
+        return self.cas_index is not None
+
     def apply(self, tx: Transaction) -> bool | Refused:
-        if ENTRIES.get(tx, self.kind, fold(self.name)) is None:
-            return True
+        existing = ENTRIES.get(tx, self.kind, fold(self.name))
+        if existing is None or self.cas_index not in (None, existing.modify_index):
+            return self.cas_index is None
         if self.must_fit and (error := _consistency_error(tx, self.kind, self.name, None)):
             return Refused(error)
         ENTRIES.delete(tx, self.kind, fold(self.name))

@@ -21,10 +21,12 @@ MeshGateway Mode
 ExposedPath ListenerPort:int Path LocalPathPort:int Protocol ParsedFromCheck:bool
 Expose Checks:bool Paths:[ExposedPath]
 
+TransparentProxy OutboundListenerPort:int DialedDirectly:bool
 Upstream DestinationType DestinationNamespace DestinationName Datacenter LocalBindAddress
   LocalBindPort:int Config:{any} MeshGateway:MeshGateway
 Proxy DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort:int
-  Config:{any} Upstreams:[Upstream] MeshGateway:MeshGateway Expose:Expose
+  LocalServiceSocketPath Mode TransparentProxy:TransparentProxy Config:{any} Upstreams:[Upstream]
+  MeshGateway:MeshGateway Expose:Expose
 Connect Native:bool SidecarService:any
 
 HeaderMatch Name! Present:bool Exact Prefix Suffix Regex Invert:bool
@@ -45,13 +47,14 @@ Listener Port:int! Protocol:protocol! Services:[IngressService]!
 LinkedService Name CAFile CertFile KeyFile SNI
 
 service-defaults Kind Name Protocol:lower! MeshGateway:MeshGateway! Expose:Expose! ExternalSNI
-proxy-defaults Kind Name Config:{any}! MeshGateway:MeshGateway! Expose:Expose!
-service-router Kind Name Routes:[Route]!
-service-splitter Kind Name Splits:[Split]!
+  Meta:{text}
+proxy-defaults Kind Name Config:{any}! MeshGateway:MeshGateway! Expose:Expose! Meta:{text}
+service-router Kind Name Routes:[Route]! Meta:{text}
+service-splitter Kind Name Splits:[Split]! Meta:{text}
 service-resolver Kind Name ConnectTimeout:duration DefaultSubset Subsets:{Subset}
-  Redirect:Redirect Failover:{Failover}
-ingress-gateway Kind Name TLS:TLS! Listeners:[Listener]!
-terminating-gateway Kind Name Services:[LinkedService]!
+  Redirect:Redirect Failover:{Failover} Meta:{text}
+ingress-gateway Kind Name TLS:TLS! Listeners:[Listener]! Meta:{text}
+terminating-gateway Kind Name Services:[LinkedService]! Meta:{text}
 """
 
 

@@ -40,7 +40,7 @@ func TestPreparedQueryWithTargets(t *testing.T) {
 	must(t, err)
 	found, _, err := queries.Get(id, nil)
 	must(t, err)
-	equal(t, found[0].Service.Failover.Datacenters, []string{"dc1"})
+	equal(t, found[0].Service.Failover, failover)
 	_, err = queries.Delete(id, nil)
 	must(t, err)
 	failover.Targets[0].Peer = "elsewhere"

@@ -234,11 +234,12 @@ def test_a_service_from_flags(registry: RunCommand, agent: AgentProcess) -> None
     done = registry(
         "services", "register", "-name=s-f", "-id=s-f1", "-port=0x50", "-address=10.0.0.9",
         "-tag=a", "-tag=b", "-meta=k=v=w", "-tagged-address=lan=10.0.0.9:81",
-        "-tagged-address=v6=[::1]:82", "-tagged-address=bare=10.0.0.8",
+        "-tagged-address=v6=[::1]:82", "-tagged-address=bare=10.0.0.8", "-socket=/run/s",
     )  # fmt: skip
     assert done == (0, "Registered service: s-f\n", "")
     service = agent.client.get("/v1/agent/service/s-f1").json()
     assert (service["Port"], service["Address"]) == (80, "10.0.0.9")
+    assert service["SocketPath"] == "/run/s"
     assert (service["Tags"], service["Meta"]) == (["a", "b"], {"k": "v=w"})
     assert (
         service["TaggedAddresses"].items()

@@ -164,7 +164,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "reload": ("", CLIENT_FLAGS),
     "rtt": ("wan", CLIENT_FLAGS),
     "services deregister": ("id", SERVER_FLAGS),
-    "services register": ("address id kind meta name port tag tagged-address", SERVER_FLAGS),
+    "services register": ("address id kind meta name port socket tag tagged-address", SERVER_FLAGS),
     "snapshot inspect": ("", set()),
     "snapshot restore": ("", SERVER_FLAGS),
     "snapshot save": ("", SERVER_FLAGS),

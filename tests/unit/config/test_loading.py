@@ -687,6 +687,22 @@ def test_warnings(arguments: list[str], warning: str) -> None:
     assert any(line.startswith(warning) for line in load(*arguments).warnings)
 
 
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        ("limits { kv_max_value_size = 5000000 }", "kv_max_value_size is lowered to 1048576 bytes"),
+        ("limits { txn_max_req_len = 5000000 }", "txn_max_req_len is lowered to 1441792 bytes"),
+        (
+            'service { name = "a" connect { sidecar_service {} } }',
+            "without effect: connect.sidecar_service of service 'a'",
+        ),
+    ],
+)
+def test_what_is_not_used_as_written_is_named(text: str, warning: str) -> None:
+    [line] = set(load_hcl(text).warnings) - set(load_hcl("").warnings)
+    assert warning in line
+
+
 def test_a_raised_interval_is_used() -> None:
     loaded = load_hcl('check { name = "x" tcp = "y:1" interval = "10ms" }')
     assert loaded.checks == (CheckDefinition(name="x", tcp="y:1", interval_ns=SECOND),)

@@ -63,6 +63,8 @@ WRITES = [
     ("PUT", "/v1/kv/k", None),
     ("DELETE", "/v1/kv/k", None),
     ("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": "k"}}]),
+    ("PUT", "/v1/catalog/register", {"Node": "n", "Address": "192.0.2.1"}),
+    ("PUT", "/v1/catalog/deregister", {"Node": "n"}),
     ("PUT", "/v1/session/create", None),
     ("PUT", "/v1/session/renew/x", None),
     ("PUT", "/v1/session/destroy/x", None),
@@ -74,14 +76,15 @@ WRITES = [
 ]
 
 
+@pytest.mark.parametrize("name", ["dc", "datacenter", "dc=&datacenter", "datacenter=dc1&dc"])
 @pytest.mark.parametrize(("method", "path", "body"), WRITES)
 async def test_a_write_reaches_only_the_requested_datacenter(
-    method: str, path: str, body: Any
+    method: str, path: str, body: Any, name: str
 ) -> None:
     world = TwoDatacenters()
-    unknown = await world.api.request(method, f"{path}?dc=nowhere", json=body)
+    unknown = await world.api.request(method, f"{path}?{name}=nowhere", json=body)
     assert (unknown.status, unknown.body) == (500, b"No path to datacenter")
-    await world.api.request(method, f"{path}?dc=dc2", json=body)
+    await world.api.request(method, f"{path}?{name}=dc2", json=body)
     assert (world.here.writes, world.there.writes) == (0, 1)
     await world.api.request(method, path, json=body)
     assert (world.here.writes, world.there.writes) == (1, 1)

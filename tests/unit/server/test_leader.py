@@ -19,7 +19,7 @@ from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
-from registry.state.base import ReadOptions
+from registry.state.base import Command, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
@@ -28,11 +28,16 @@ from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_
 from registry.state.level import RaiseLevel, has_level
 from registry.state.locks import KvLock
 from registry.state.machine import StateMachine, encode_command
+from registry.state.mesh.entries import DeleteConfigEntry
 from registry.state.operator import SetAutopilot
+from registry.state.prepared import CreateQuery, UpdateQuery
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
+from registry.state.txn import KvOperation, ServiceOperation, Txn
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
+from registry.values.catalog import Check, CheckSpec, Locality, Service
 from registry.values.members import MemberStatus
+from registry.values.prepared_query import Failover, FailoverTarget, PreparedQuery, ServiceQuery
 from support.local_network import LocalNetwork
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until
@@ -318,6 +323,30 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
         server.member_changed(pool.put(server_member("a", ft_commands="1")))
         with pytest.raises(ServerTooOld):
             await server.write(KvSet(key=b"k"))
+
+
+_TARGETS = PreparedQuery(service=ServiceQuery(failover=Failover(targets=(FailoverTarget(),))))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Register(node="n", locality=Locality(zone="z")),
+        Register(node="n", service=Service(locality=Locality(zone="z"))),
+        Register(node="n", checks=(Check(definition=CheckSpec(h2ping="a:1")),)),
+        Txn(operations=(ServiceOperation(verb="set", node="n", service=Service(socket_path="/")),)),
+        Txn(operations=(KvOperation(verb="set", key=b"k"),) * 65),
+        CreateQuery(query=_TARGETS),
+        UpdateQuery(query=_TARGETS),
+        DeleteConfigEntry(kind="service-defaults", name="a", cas_index=1),
+    ],
+)
+async def test_a_leader_refuses_fields_that_other_servers_would_drop(command: Command) -> None:
+    async with one_server() as server:
+        server.attach(FakePool(server_member("a", ft_commands="6")))
+        with pytest.raises(ServerTooOld):
+            await server.write(command)
+        assert await server.write(Register(node="n", address="10.0.0.1")) is True
 
 
 async def test_the_level_of_the_state_stays_below_that_of_an_old_server() -> None:

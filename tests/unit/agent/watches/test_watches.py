@@ -7,9 +7,11 @@ import json
 from base64 import b64decode
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.events import EVENTS_KEPT, AgentEvent
@@ -28,6 +30,7 @@ from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service
 from support.local_agent import make_local, running, service
 from support.manual_clock import ManualClock
+from support.servers import until
 
 
 class Backend(InstantBackend):
@@ -249,7 +252,7 @@ async def test_a_bad_reload_leaves_the_watches_running(
         (watch("nope"), "Unsupported watch type: nope"),
         (watch("key"), "Must specify a single key to watch"),
         (watch("checks", service="a", state="b"), "Cannot specify service and state"),
-        (watch("nodes", datacenter="dc2"), "No path to datacenter dc2"),
+        (watch("key", key="a", filter="Key == a"), "Invalid parameters: [filter]"),
         (WatchDefinition(type="nodes"), "a watch needs args, handler or http_handler_config"),
         (
             WatchDefinition(type="nodes", plugin_handler="pigeon"),
@@ -298,6 +301,57 @@ async def test_data_of_the_catalogs_types(
             await clock.settle()
         assert len(recorder.data) == 1
         assert is_right(recorder.data[0])
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        watch("services", filter="new in ServiceTags"),
+        watch("service", service="web", filter="new in Service.Tags"),
+        watch("checks", filter="Status == critical"),
+        watch("nodes", filter="Address == `10.0.0.2`"),
+    ],
+    ids=lambda each: each.type,
+)
+async def test_a_filter_hides_other_items_and_their_changes(
+    watches: Watches, backend: Backend, recorder: Recorder, definition: WatchDefinition
+) -> None:
+    other = Register(node="n3", address="10.0.0.3", service=Service(name="web", tags=("old",)))
+    await backend.write(replace(other, checks=(Check(name="c", status="passing"),)))
+    watches.replace([definition])
+    async with running(watches):
+        await until(lambda: recorder.data)
+        await backend.write(replace(other, node="n4"))
+        await register(backend, "critical", ("new",))
+        await until(lambda: len(recorder.data) > 1)
+    assert list(map(len, recorder.data)) == [0, 1]
+    assert "old" not in str(recorder.data)
+
+
+async def test_an_invalid_filter_is_logged(
+    watches: Watches, recorder: Recorder, caplog: pytest.LogCaptureFixture
+) -> None:
+    watches.replace([watch("nodes", filter="Colour == red")])
+    async with running(watches):
+        await until(lambda: 'Selector "Colour" is not valid' in caplog.text)
+    assert not recorder.data
+
+
+async def test_a_watch_waits_for_its_datacenter(
+    backend: Backend, local: LocalState, recorder: Recorder, clock: ManualClock
+) -> None:
+    known: dict[str, Backend] = {}
+    others = SimpleNamespace(path=known.get)
+    facade = make_facade(backend=backend, local=local, plugins=recorder, datacenters=others)
+    watches = Watches(facade, render_watch)
+    watches.replace([watch("key", key="a", datacenter="DC2")])
+    async with running(watches):
+        await clock.settle()
+        assert not recorder.data
+        known["dc2"] = Backend()
+        await put(known["dc2"], "a", b"far")
+        await clock.advance(20)
+    assert [b64decode(each["Value"]) for each in recorder.data] == [b"far"]
 
 
 @pytest.mark.parametrize(

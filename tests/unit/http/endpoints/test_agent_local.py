@@ -83,6 +83,7 @@ async def test_json_of_a_service(api: httpx.AsyncClient) -> None:
     assert answer.headers["X-Consul-ContentHash"] == content_hash
     assert "X-Consul-Index" not in answer.headers
     assert found == {
+        "Datacenter": "dc1",
         "Kind": "connect-proxy",
         "ID": "web",
         "Service": "web",
@@ -114,7 +115,7 @@ async def test_json_of_a_service(api: httpx.AsyncClient) -> None:
     [listed] = (await api.get("/catalog/service/web")).json()
     assert listed["ServiceProxy"]["Upstreams"][0]["Datacenter"] == ""
     again = {"Name": found.pop("Service"), **found}
-    for shown in ("Weights", "TaggedAddresses"):
+    for shown in ("Weights", "TaggedAddresses", "Datacenter"):
         del again[shown]
     assert await put(api, "/agent/service/register", again) == OK, "what is shown can be sent"
 

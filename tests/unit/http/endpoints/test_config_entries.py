@@ -203,7 +203,7 @@ async def test_proxy_defaults(api: Handlers, config: Any, shown: Any) -> None:
             id="unknown-field",
         ),
         pytest.param(
-            b'{"Kind":"service-defaults","Name":"x","Namespace":"default"}',
+            b'{"Kind":"service-defaults","Name":"x","Namespace":"team"}',
             'invalid config key "Namespace"',
             id="namespace",
         ),

@@ -12,7 +12,6 @@ EMPTY = {
     "Partition": "",
     "Locality": {"Region": "", "Zone": ""},
     "PeerName": "",
-    "SocketPath": "",
     "AI": None,
 }
 PORTS = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
@@ -21,11 +20,15 @@ PORTS = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port"
 @pytest.mark.parametrize(
     ("path", "body"),
     [
-        (REGISTER, {**NODE, **EMPTY, "Service": {**SERVICE, **EMPTY, "Ports": []}}),
+        (
+            REGISTER,
+            {**NODE, **EMPTY, "Service": {**SERVICE, **EMPTY, "Ports": [], "SocketPath": ""}},
+        ),
         (REGISTER, {**NODE, "Check": {"Name": "c", "ExposedPort": 0, "Namespace": ""}}),
         ("/v1/catalog/deregister", {**NODE, "Partition": "", "Namespace": ""}),
         ("/v1/txn", [{"Service": {"Verb": "set", "Node": "node1", "Service": SERVICE | EMPTY}}]),
         ("/v1/txn", [{"KV": {"Verb": "set", "Key": "a", "Namespace": "", "Partition": ""}}]),
+        (REGISTER + "?ns=default", {**NODE, "Service": {**SERVICE, "Namespace": "default"}}),
         ("/v1/config", {"Kind": "service-defaults", "Name": "a", "Partition": ""}),
     ],
 )
@@ -41,7 +44,6 @@ async def test_empty_fields_of_unsupported_features_are_accepted(
     ("field", "value", "reason"),
     [
         ("Partition", "p", "Partitions are a Consul Enterprise feature"),
-        ("Locality", {"Region": "r"}, "routing by locality is not part of this registry"),
         ("PeerName", "p", "cluster peering is not part of this registry"),
     ],
 )
@@ -63,6 +65,8 @@ async def test_unsupported_features_are_rejected_by_name(
             [{"Service": {"Verb": "set", "Node": "n", "Service": {**SERVICE, "Namespace": "x"}}}],
         ),
         ("/v1/txn", [{"Check": {"Verb": "set", "Check": {"CheckID": "c", "Namespace": "x"}}}]),
+        ("/v1/txn?ns=x", [{"KV": {"Verb": "set", "Key": "a"}}]),
+        ("/v1/session/create", {"Namespace": "x"}),
     ],
 )
 async def test_a_write_to_a_namespace_is_rejected(
@@ -74,13 +78,16 @@ async def test_a_write_to_a_namespace_is_rejected(
     assert answer.text.endswith(" - Namespaces are a Consul Enterprise feature")
 
 
-@pytest.mark.parametrize("name", ["ns", "partition", "peer", "sg"])
+@pytest.mark.parametrize("name", ["ns", "partition", "peer", "sg", "sameness-group"])
+@pytest.mark.parametrize(
+    "path", ["health/service/web", "query", "coordinate/nodes", "agent/members"]
+)
 async def test_unsupported_scopes_are_rejected_by_name(
-    client: httpx.AsyncClient, name: str
+    client: httpx.AsyncClient, path: str, name: str
 ) -> None:
     """The client would take the response for data from the other scope."""
-    assert (await client.get(f"/v1/health/service/web?{name}=")).status_code == 200
-    answer = await client.get(f"/v1/health/service/web?{name}=other")
+    assert (await client.get(f"/v1/{path}?{name}=")).status_code == 200
+    answer = await client.get(f"/v1/{path}?{name}=other")
     assert answer.status_code == 400
     assert answer.text.startswith(f'Bad request: Invalid query parameter: "{name}" - ')
 

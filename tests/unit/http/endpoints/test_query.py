@@ -162,6 +162,18 @@ async def test_instances_are_shuffled_unless_sorted(api: Handlers) -> None:
     assert [each["Node"]["Node"] for each in result["Nodes"]] == ["a", "b", "c"]
 
 
+@pytest.mark.parametrize(("stored", "asked"), [("_ip", ""), ("", "_ip")])
+async def test_near_the_address_of_the_client(api: Handlers, stored: str, asked: str) -> None:
+    await three_instances(api)
+    last = {"Node": "z", "Address": "10.9.9.9", "Service": {"Service": "web"}}
+    await api.json("PUT", "/v1/catalog/register", json=last)
+    definition = {"Name": "q", "Service": {"Service": "web", "Near": stored}}
+    await api.json("POST", "/v1/query", json=definition)
+    headers = {"x-forwarded-for": "10.9.9.9, 10.0.0.1"}
+    response = await api.request("GET", f"/v1/query/q/execute?near={asked}", headers=headers)
+    assert json.loads(response.body)["Nodes"][0]["Node"]["Node"] == "z"
+
+
 @pytest.mark.parametrize(
     ("method", "path", "allow"),
     [

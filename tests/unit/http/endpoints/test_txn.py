@@ -120,13 +120,13 @@ async def test_invalid_bodies(api: Handlers, body: bytes) -> None:
     assert await api.json("GET", "/v1/kv/?keys") == []
 
 
-async def test_at_most_64_operations(api: Handlers) -> None:
-    operations = [{"KV": {"Verb": "set", "Key": f"n{number}"}} for number in range(65)]
+async def test_at_most_128_operations(api: Handlers) -> None:
+    operations = [{"KV": {"Verb": "set", "Key": f"n{number}"}} for number in range(129)]
     response = await api.request("PUT", "/v1/txn", json=operations)
     assert response.status == 413
-    assert response.body == b"Transaction contains too many operations (65 > 64)"
-    answer = await api.json("PUT", "/v1/txn", json=operations[:64])
-    assert len(answer["Results"]) == 64
+    assert response.body == b"Transaction contains too many operations (129 > 128)"
+    answer = await api.json("PUT", "/v1/txn", json=operations[:128])
+    assert len(answer["Results"]) == 128
 
 
 async def test_too_large_transactions(api: Handlers) -> None:
@@ -158,7 +158,7 @@ async def test_catalog_operations(api: Handlers) -> None:
             "Service": {
                 "Verb": "set",
                 "Node": "n",
-                "Service": {"ID": "s1", "Service": "s", "Port": 80, "Kind": "connect-proxy"},
+                "Service": {"ID": "s1", "Service": "s", "Port": 80},
             }
         },
         {
@@ -219,21 +219,11 @@ async def test_an_unknown_verb_of_the_catalog_counts_as_a_write(api: Handlers) -
     }
 
 
-async def test_fields_of_a_check_that_transactions_ignore(api: Handlers) -> None:
-    definition = {"HTTP": "http://x", "Interval": "10s", "Timeout": 1e9, "ScriptArgs": ["true"]}
-    operations = [
-        {"Node": {"Verb": "set", "Node": {"Node": "n", "Address": "1.2.3.4"}}},
-        {
-            "Check": {
-                "Verb": "set",
-                "Check": {"Node": "n", "Name": "c", "Type": "ttl", "Definition": definition},
-            }
-        },
-    ]
-    answer = await api.json("PUT", "/v1/txn", json=operations)
-    check = answer["Results"][1]["Check"]
-    assert (check["CheckID"], check["Type"]) == ("c", "")
-    assert check["Definition"] == {"Interval": "10s", "Timeout": "1s", "HTTP": "http://x"}
+async def test_an_entry_with_two_operations_is_rejected(api: Handlers) -> None:
+    both = {"KV": {"Verb": "set", "Key": "k"}, "Node": {"Verb": "delete", "Node": {"Node": "n"}}}
+    response = await api.request("PUT", "/v1/txn", json=[both])
+    assert response.status == 400
+    assert b"only one of KV, Node, Service and Check" in response.body
 
 
 async def test_a_node_is_read_by_its_id(api: Handlers) -> None:
