@@ -41,6 +41,15 @@ def say_now(text: str) -> None:
     print(text, flush=True)
 
 
+def say_styled(line: str, style: str) -> None:
+    """Print a line; on a terminal with these ANSI parameters, unless NO_COLOR is set."""
+    if not sys.stdout.isatty() or "NO_COLOR" in os.environ:
+        print(line)
+        return
+    sys.stdout.flush()
+    sys.stdout.buffer.write(f"\033[{style}m{_harmless(line)}\033[0m\n".encode())
+
+
 def say_outline(text: str) -> None:
     """Print what the command is doing, as opposed to its results."""
     say_now(f"==> {text}")

@@ -47,7 +47,8 @@ class ConfigSource(msgspec.Struct, frozen=True):
         """Return `problem` with the file and line of its key."""
         if problem.file is not None or problem.field is None:
             return problem
-        return KeyProblem(problem.field, problem.reason, file=self.locate(problem.field))
+        kind = type(problem) if isinstance(problem, KeyProblem) else KeyProblem
+        return kind(problem.field, problem.reason, file=self.locate(problem.field))
 
 
 def _by_path(values: Mapping[str, Any], section: Key) -> Iterator[tuple[str, Any]]:

@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 
@@ -28,14 +29,33 @@ class Finding(NamedTuple):
     place: str = ""  # "FILE:LINE", a file, a flag; "" if no source has the subject
 
 
+def of_warning(text: str, subject: str = "", place: str = "") -> Iterator[Finding]:
+    """Yield the findings in the warning of a rule. By default, its first word is the subject.
+
+    A rule reports keys that have no effect as "without effect: KEY, KEY: REASON".
+    """
+    if text.startswith("without effect: "):
+        _, keys, reason = text.split(": ", 2)
+        yield from (Finding(Verdict.NO_EFFECT, key, reason, place) for key in keys.split(", "))
+    else:
+        yield Finding(Verdict.WARNING, subject or re.split("[ :]", text)[0], text, place)
+
+
+def file_and_line(place: str) -> tuple[str, int]:
+    """Split "FILE:LINE" or "FILE:LINE:COLUMN". The line is 0 if there is none."""
+    parts = re.fullmatch(r"(?s)(.*?)(?::(\d+))?(?::\d+)?", place)
+    assert parts is not None, "each part may be empty"
+    return parts[1], int(parts[2] or 0)
+
+
 def warning_lines(findings: Iterable[Finding]) -> list[str]:
     """Return the lines for the log. Keys of one file without effect for one reason share a line."""
     groups: dict[object, list[Finding]] = {}
-    for each in findings:
+    for each in (each for each in findings if each.verdict is not Verdict.WORKS):
         is_shared = each.verdict is Verdict.NO_EFFECT
-        shared = (each.place.rstrip("0123456789"), each.reason)
+        shared = (file_and_line(each.place)[0], each.reason)
         groups.setdefault(shared if is_shared else each, []).append(each)
-    return [_line(group) for group in groups.values() if group[0].verdict is not Verdict.WORKS]
+    return list(dict.fromkeys(map(_line, groups.values())))
 
 
 def _line(group: list[Finding]) -> str:
@@ -43,5 +63,5 @@ def _line(group: list[Finding]) -> str:
     if verdict is Verdict.NO_EFFECT:
         text = f"without effect: {', '.join(each.subject for each in group)}: {text}"
     elif verdict is Verdict.TRANSLATED:
-        text = f"the key {subject} is a former name: write {text} instead"
+        return f"the key {subject} is a former name: write {text} instead"
     return f"{place}: {text}" if place else text

@@ -15,19 +15,18 @@ _IMPLIED = {
 }
 
 
-def with_new_names(values: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """Return the keys of one source with the new names added, and a warning for each former name.
+def with_new_names(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keys of one source with the new names added.
 
     In one source the new name wins. Sources are merged afterwards, so the later one wins.
     """
-    result, warnings, written = dict(values), [], flattened(values)
+    result, written = dict(values), flattened(values)
     for old, new in OLD_NAMES.items():
         if old in written:
-            warnings.append(f"the key {old} is a former name: write {new} instead")
             if written[old] and old in _IMPLIED:
                 result = merged(nested(_IMPLIED[old], True), result)
             result = merged(nested(new, written[old]), result)
-    return result, warnings
+    return result
 
 
 def spellings(path: str) -> Iterator[list[str]]:

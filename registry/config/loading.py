@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from itertools import product
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -31,14 +31,15 @@ from registry.config.definition_rules import (
     with_minimums,
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.config.discovery import JOIN_KEYS, discovery_warnings
+from registry.config.discovery import discovery_warnings
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
-from registry.config.findings import Finding, Verdict, warning_lines
+from registry.config.findings import Finding, Verdict, of_warning, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
+from registry.config.key_table import OLD_NAMES
 from registry.config.merging import flattened, merged, overlaid
-from registry.config.mistakes import KeyProblem, Mistakes
+from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
 from registry.config.rules import validate_host
 from registry.config.settling import HostFacts, settle
 from registry.config.unsupported import no_effect_reason, refused_keys
@@ -49,9 +50,6 @@ from registry.plugins.settings import PluginSelection
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"
-
-#: Used to validate definitions if the agent's own keys are invalid; it allows all definitions.
-_ANY_DEFINITION = AgentConfig(enable_script_checks=True)
 
 
 class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,8 +63,8 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     services: tuple[ServiceDefinition, ...] = ()
     checks: tuple[CheckDefinition, ...] = ()
     watches: tuple[WatchDefinition, ...] = ()
-    key_warnings: tuple[str, ...] = ()
-    definition_warnings: tuple[str, ...] = ()
+    key_findings: tuple[Finding, ...] = ()  # not for keys that simply work
+    definition_findings: tuple[Finding, ...] = ()
     sources: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
     ignored: dict[str, Any] = msgspec.field(default_factory=dict)
@@ -78,8 +76,24 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     keys_text: str = ""
 
     @property
+    def findings(self) -> tuple[Finding, ...]:
+        return self.key_findings + self.definition_findings
+
+    @property
     def warnings(self) -> tuple[str, ...]:
-        return self.key_warnings + self.definition_warnings
+        return tuple(warning_lines(self.findings))
+
+
+class Examination(NamedTuple):
+    """What could be loaded in spite of the `mistakes`.
+
+    Unless `is_settled`, `loaded.config` is only what the sources say, and may be unusable.
+    """
+
+    loaded: LoadedConfig
+    sources: list[ConfigSource]
+    mistakes: Mistakes
+    is_settled: bool
 
 
 def load_config(
@@ -100,36 +114,57 @@ def load_flags(
 
     Raises `ConfigErrors` with the errors of all files.
     """
+    examination = examine_flags(flags, plugins, host=host)
+    examination.mistakes.raise_any()
+    return examination.loaded
+
+
+def examine_flags(
+    flags: AgentFlags, plugins: Plugins | None = None, *, host: HostFacts | None = None
+) -> Examination:
+    """Like `load_flags`, but returns the errors."""
     mistakes = Mistakes()
     sources = list(_sources(flags, file_formats(plugins), mistakes))
-    config, warnings = _ANY_DEFINITION, list[str]()
-    # The unreadable file may contain keys that the rules would report as missing.
-    if not any(isinstance(problem, Unreadable) for problem in mistakes.found):
+    values: dict[str, Any] = {}
+    for source in sources:
+        values = merged(values, with_new_names(source.decoded.values))
+    config, warnings, is_settled = overlaid(AgentConfig(), values), list[str](), False
+    if any(isinstance(problem, Unreadable) for problem in mistakes.found):
+        # That file may allow scripts, and have keys that the rules would report as missing.
+        config = replace(config, enable_script_checks=True)
+    else:
         host = host or HostFacts(socket.gethostname(), HostInterfaces())
-        config, warnings = _settled(sources, flags, host, mistakes)
+        rules = Mistakes()
+        with rules.collect():
+            config, warnings = settle(values, host=host, dev=flags.dev)
+            is_settled = True
+            validate_host(config)
+        _add_new(mistakes, [*rules.found, *refused_keys(_ignored(sources))], sources)
     plugin_settings: dict[str, msgspec.Struct] = {}
     try:
         plugin_settings = plugins.validated_settings(config.plugins.settings) if plugins else {}
     except ConfigError as problem:
-        mistakes.add(_located(sources, KeyProblem(problem.field or "plugins", str(problem))))
+        is_settled = False
+        mistakes.add(located(sources, KeyProblem(problem.field or "plugins", str(problem))))
     if plugins and (service := config.secrets.key_service) != "file":
         known = sorted(each.name for each in plugins.key_services())
         if service not in known:
             text = f"there is no key service {service!r}; known are {', '.join(known)}"
-            mistakes.add(_located(sources, KeyProblem("secrets.key_service", text)))
+            mistakes.add(located(sources, KeyProblem("secrets.key_service", text)))
     if plugins:
         warnings += discovery_warnings(
-            config, plugins, lambda error: mistakes.add(_located(sources, error))
+            config, plugins, lambda error: mistakes.add(located(sources, error))
         )
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
-        key_warnings=tuple(warnings),
+        key_findings=tuple(_key_findings(sources, config, warnings)),
         paths=flags.paths,
-        ignored={path: value for each in sources for path, value in each.decoded.ignored.items()},
+        ignored=_ignored(sources),
         plugin_settings=plugin_settings,
         keys_text=_keys_text(sources),
     )
-    return _Definitions(loaded, plugins).read(sources, mistakes)
+    loaded = _Definitions(loaded, plugins).read(sources, mistakes)
+    return Examination(loaded, sources, mistakes, is_settled)
 
 
 def reload_definitions(
@@ -144,7 +179,9 @@ def reload_definitions(
     sources = list(_sources(flags, file_formats(plugins), mistakes))
     if mistakes.found or _keys_text(sources) != loaded.keys_text:
         return None
-    return _Definitions(loaded, plugins).read(sources, mistakes)
+    loaded = _Definitions(loaded, plugins).read(sources, mistakes)
+    mistakes.raise_any()
+    return loaded
 
 
 def read_service_bodies(
@@ -213,42 +250,34 @@ def _keys_text(sources: Sequence[ConfigSource]) -> str:
     return repr([(name, values, ignored) for name, values, ignored in keys if values or ignored])
 
 
-def _settled(
-    sources: Sequence[ConfigSource], flags: AgentFlags, host: HostFacts, mistakes: Mistakes
-) -> tuple[AgentConfig, list[str]]:
-    """Return the configuration and warnings. Keys that are already in `mistakes` get no second
-    error."""
-    values: dict[str, Any] = {}
-    ignored: dict[str, Any] = {}
-    warnings: list[str] = []
-    for source in sources:
-        renamed, former_names = with_new_names(source.decoded.values)
-        values = merged(values, renamed)
-        warnings += [line for line in former_names if line not in warnings]
-        ignored |= source.decoded.ignored
-    # Lets plugins validate their settings and providers even if a rule is broken.
-    of_plugins = {key: values[key] for key in ("plugins", *JOIN_KEYS) if key in values}
-    config = overlaid(_ANY_DEFINITION, of_plugins)
-    rules = Mistakes()
-    with rules.collect():
-        config, more = settle(values, host=host, dev=flags.dev)
-        warnings += warning_lines(_without_effect(sources, config)) + more
-        validate_host(config)
+def _ignored(sources: Sequence[ConfigSource]) -> dict[str, Any]:
+    return {path: value for each in sources for path, value in each.decoded.ignored.items()}
+
+
+def _add_new(
+    mistakes: Mistakes, problems: Sequence[ConfigError], sources: Sequence[ConfigSource]
+) -> None:
+    """Add the problems of keys that are not in `mistakes` yet."""
     known = {problem.field for problem in mistakes.found}
-    for problem in (*rules.found, *refused_keys(ignored)):
-        if problem.field not in known:
-            mistakes.add(_located(sources, problem))
-    return config, warnings
+    new = (located(sources, each) for each in problems if each.field not in known)
+    # Listeners that inherit one wrong value have the same error.
+    mistakes.found += {str(each): each for each in new}.values()
 
 
-def _without_effect(sources: Sequence[ConfigSource], config: AgentConfig) -> Iterator[Finding]:
+def _key_findings(
+    sources: Sequence[ConfigSource], config: AgentConfig, warnings: Sequence[str]
+) -> Iterator[Finding]:
     for source in sources:
         for path, value in source.written().items():
             if reason := no_effect_reason(path, value, config):
                 yield Finding(Verdict.NO_EFFECT, path, reason, source.locate(path))
+            elif path in OLD_NAMES:
+                yield Finding(Verdict.TRANSLATED, path, OLD_NAMES[path], source.locate(path))
+    for text in warnings:
+        yield from of_warning(text)
 
 
-def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
+def located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
     """Return `problem` with the file and line of the last source that sets its key.
 
     A reason that begins with the key gets the name that this source uses.
@@ -262,7 +291,8 @@ def _located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigErr
             if name == path:
                 return source.located(problem)
             reason = re.sub(rf"^{re.escape(path)}\b", name, problem.reason)
-            return source.located(KeyProblem(name, reason))
+            kind = HostProblem if isinstance(problem, HostProblem) else KeyProblem
+            return source.located(kind(name, reason))
     return problem
 
 
@@ -279,19 +309,18 @@ class _Definitions:
         self._service_files: dict[str, str] = {}
         self._checks: dict[str, CheckDefinition] = {}
         self._watches: list[WatchDefinition] = []
-        self._warnings: list[str] = []
+        self._findings: list[Finding] = []
 
     def read(self, sources: Sequence[ConfigSource], mistakes: Mistakes) -> LoadedConfig:
-        """Return the configuration with these definitions, or raise all `mistakes`, old and new."""
+        """Return the configuration with the valid definitions. The others are `mistakes`."""
         for source in sources:
             self._add(source, mistakes)
-        mistakes.raise_any()
         return replace(
             self._loaded,
             services=tuple(self._services.values()),
             checks=tuple(self._checks.values()),
             watches=tuple(self._watches),
-            definition_warnings=tuple(self._warnings),
+            definition_findings=tuple(self._findings),
             sources=tuple(each.name for each in sources if each.text and each.name != _HCL),
             service_files=self._service_files,
         )
@@ -312,10 +341,10 @@ class _Definitions:
         if self._transforms:
             service = transformed_now(self._transforms, service, "file", self._check_types)
         service_id, place = service.id or service.name, source.locate(where)
-        name = f"{place}: check of service {service.name!r}"
-        checks = tuple(self._settled_check(check, name) for check in service.checks)
-        self._warnings += [f"{place}: {line}" for line in service_warnings(service)]
-        self._warn_if_replaced("service", service_id, place)
+        subject, name = f"service {service_id}", f"check of service {service.name!r}"
+        checks = tuple(self._settled_check(check, name, place) for check in service.checks)
+        self._warn(service_warnings(service), subject, place)
+        self._note("service", service_id, place)
         self._services[service_id] = replace(service, checks=checks)
         self._service_files[service_id] = source.name
 
@@ -325,20 +354,29 @@ class _Definitions:
         check = replace(check, name=check.name or check.id)
         validate_check(check)
         check_id, place = check.id or check.name, source.locate(where)
-        self._warn_if_replaced("check", check_id, place)
-        self._checks[check_id] = self._settled_check(check, f"{place}: check {check_id!r}")
+        self._checks[check_id] = self._settled_check(check, f"check {check_id!r}", place)
+        self._note("check", check_id, place)
 
     def _watch(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
-        self._watches.append(read_watch(mapping, where=where, handlers=self._handlers))
+        watch = read_watch(mapping, where=where, handlers=self._handlers)
+        self._watches.append(watch)
+        self._findings.append(
+            Finding(Verdict.WORKS, f"watch {watch.type}", "", source.locate(where))
+        )
 
-    def _settled_check(self, check: CheckDefinition, name: str) -> CheckDefinition:
+    def _settled_check(self, check: CheckDefinition, name: str, place: str) -> CheckDefinition:
         validate_script_permission(check, "file", self._loaded.config)
         check, warnings = with_minimums(check, self._loaded.config, name)
-        self._warnings += warnings
+        self._warn(warnings, name, place)
         return check
 
-    def _warn_if_replaced(self, kind: Literal["service", "check"], name: str, place: str) -> None:
-        earlier = self._origins.get((kind, name))
-        if earlier:
-            self._warnings.append(f"{place}: {kind} {name!r} replaces the one of {earlier}")
+    def _note(self, kind: Literal["service", "check"], name: str, place: str) -> None:
+        """Record a valid definition, and warn if it replaces another."""
+        subject = f"{kind} {name}"
+        if earlier := self._origins.get((kind, name)):
+            self._warn([f"{kind} {name!r} replaces the one of {earlier}"], subject, place)
         self._origins[kind, name] = place
+        self._findings.append(Finding(Verdict.WORKS, subject, "", place))
+
+    def _warn(self, warnings: Sequence[str], subject: str, place: str) -> None:
+        self._findings += [each for text in warnings for each in of_warning(text, subject, place)]

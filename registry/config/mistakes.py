@@ -19,6 +19,10 @@ class KeyProblem(ConfigError):
         self.field = path
 
 
+class HostProblem(KeyProblem):
+    """This host lacks what a key names, such as a file or an address. Another host may have it."""
+
+
 @dataclass(slots=True)
 class Mistakes:
     """The errors found so far, in order."""

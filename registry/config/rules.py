@@ -7,6 +7,7 @@ a configuration that is valid but unwise.
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 import uuid
 from base64 import b64decode
@@ -26,8 +27,8 @@ from registry.config.encryption import (
 )
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
-from registry.config.mistakes import KeyProblem, Mistakes
-from registry.config.tls import tls_warnings, validate_files, version_errors
+from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
+from registry.config.tls import LISTENERS, tls_warnings, validate_files, version_errors
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable
@@ -50,6 +51,11 @@ RAFT_MULTIPLIER_MAX = 10
 PROTOCOLS = (2, 3)
 #: Where a server of HashiCorp Consul keeps its log, by version.
 FOREIGN_LOGS = ("raft/raft.db", "raft/wal")
+_KEYS_OF_FILES = [
+    f"tls.{listener}.{name}"
+    for listener in LISTENERS
+    for name in ("cert_file", "key_file", "ca_file", "ca_path")
+]
 
 _Errors = Iterator[tuple[str, str]]
 _Rule = Callable[[AgentConfig], _Errors]
@@ -62,10 +68,25 @@ def validate_config(config: AgentConfig) -> None:
 
 def validate_host(config: AgentConfig) -> None:
     """Validate what the configuration refers to on this host: the data directory and TLS files."""
-    mistakes = _broken(config, _foreign_data, _secrets_file)
+    mistakes = _broken(config, _foreign_data)
+    if missing := list(_missing_files(config)):
+        raise Mistakes([*mistakes.found, *missing]).error
+    mistakes.found += _broken(config, _secrets_file).found
     with mistakes.collect():
         validate_files(config)
     mistakes.raise_any()
+
+
+def _missing_files(config: AgentConfig) -> Iterator[HostProblem]:
+    """Yield an error for each file with keys or certificates that this user cannot read."""
+    of_secrets = ("secrets.key_file",) if config.secrets.key_service == "file" else ()
+    for key, name in _values(config, *_KEYS_OF_FILES, *of_secrets):
+        try:
+            if name:
+                os.close(os.open(name, os.O_RDONLY | os.O_NONBLOCK))
+        except (OSError, ValueError) as error:
+            reason = getattr(error, "strerror", None) or str(error)
+            yield HostProblem(key, f"{key}: cannot read {name}: {reason.lower()}")
 
 
 def _broken(config: AgentConfig, *rules: _Rule) -> Mistakes:
@@ -101,7 +122,7 @@ def _parses(parse: Callable[..., object], text: str, **options: bool) -> bool:
 def _data_dir(config: AgentConfig) -> _Errors:
     key, path = "data_dir", config.data_dir
     if not path and not config.dev_mode:
-        yield key, f"{key} cannot be empty"
+        yield key, f"{key} cannot be empty; set it, or give the agent -data-dir"
     try:
         if path and Path(path).exists() and not Path(path).is_dir():
             yield key, f'{key} "{path}" is not a directory'

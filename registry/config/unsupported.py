@@ -25,7 +25,7 @@ def no_effect_reason(path: str, value: Any, config: AgentConfig) -> str:
     """Return why this value of a key has no effect with the final `config`, or ""."""
     path = OLD_NAMES.get(path, path)
     row = ROWS.get(path) or ROWS.get(path.partition(".")[0])
-    if row is None or (row.switch and attrgetter(row.switch)(config)):
+    if row is None or row.is_refused or (row.switch and attrgetter(row.switch)(config)):
         return ""
     if path == "primary_datacenter" and config.primary_datacenter == config.datacenter:
         return ""

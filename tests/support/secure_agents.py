@@ -22,7 +22,7 @@ from registry.testing.in_process import InProcessAgent, agent_in_process
 
 def config_of(keys: Mapping[str, Any]) -> AgentConfig:
     """Return the configuration with these keys, in any spelling. No rule is applied."""
-    return overlaid(AgentConfig(), with_tls_defaults(with_new_names(keys)[0]))
+    return overlaid(AgentConfig(), with_tls_defaults(with_new_names(keys)))
 
 
 def security_of(keys: Mapping[str, Any]) -> RpcSecurity:

@@ -1,6 +1,6 @@
 """The first step of an agent's start: reads arguments, files and plugins, and validates them.
 
-`registry validate` runs only this step.
+`registry validate` runs only this step (`validation`).
 
 This module imports little, so that an agent soon knows its addresses and can open its HTTP port.
 The rest of the program is loaded after that.
@@ -12,8 +12,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from registry.agent.local.persistence import stored_services
 from registry.agent.local.preparing import (
     complete_check,
@@ -24,11 +22,9 @@ from registry.agent.local.preparing import (
 from registry.agent.local.records import FROM_FILE
 from registry.agent.process.host import host_errors
 from registry.agent.watches.handlers import make_handler
-from registry.config.files import read_paths
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
     LoadedConfig,
-    file_formats,
     load_flags,
     plugin_selection,
 )
@@ -56,41 +52,6 @@ def read_startup(arguments: Sequence[str]) -> AgentStartup:
     return AgentStartup(flags, plugins, loaded)
 
 
-def validate_paths(
-    paths: Sequence[str | Path], config_format: str | None = None, plugin_dirs: Sequence[str] = ()
-) -> LoadedConfig:
-    """Validate files and directories as one configuration. Raises `ConfigError` like the agent.
-
-    Files with only definitions belong to an agent that is configured elsewhere. They are validated
-    as if that agent has a data directory and allows scripts.
-    """
-    if not paths:
-        raise ConfigError("Must specify at least one config file or directory")
-    flags = AgentFlags(
-        values={},
-        paths=tuple(map(str, paths)),
-        config_format=config_format or "",
-        plugin_dirs=tuple(plugin_dirs),
-    )
-    plugins = load_plugins(flags)
-    try:
-        if _has_only_definitions(flags, plugins):
-            flags = replace(flags, dev=True, values={"enable_local_script_checks": True})
-        return prepare(flags, plugins)
-    finally:
-        plugins.close()
-
-
-def _has_only_definitions(flags: AgentFlags, plugins: Plugins) -> bool:
-    formats = file_formats(plugins)
-    read = [
-        source.decoded
-        for source in read_paths(flags.paths, flags.config_format, formats, Mistakes())
-    ]
-    has_definitions = any(any(each.definitions.values()) for each in read)
-    return has_definitions and not any(each.values or each.ignored for each in read)
-
-
 def load_plugins(flags: AgentFlags) -> Plugins:
     """Load the plugins that the flags and the configuration files select."""
     return Plugins.load([Path(path) for path in flags.plugin_dirs], plugin_selection(flags))
@@ -103,6 +64,12 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
     from starting, as far as this can be checked without opening ports and stores.
     """
     loaded = load_flags(flags, plugins)
+    start_errors(loaded, plugins).raise_any()
+    return loaded
+
+
+def start_errors(loaded: LoadedConfig, plugins: Plugins) -> Mistakes:
+    """Apply the plugins' settings, and return the errors that need the plugins or this host."""
     plugins.narrow(loaded.config.plugins)
     plugins.configure(loaded.plugin_settings)
     mistakes = host_errors(loaded.config)
@@ -117,8 +84,7 @@ def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
             mistakes.add(ConfigError(str(missing), field="log_engine"))
     for problem in _definition_errors(loaded, plugins):
         mistakes.add(problem)
-    mistakes.raise_any()
-    return loaded
+    return mistakes
 
 
 def _definition_errors(loaded: LoadedConfig, plugins: Plugins) -> Iterator[ConfigError]:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import base64
 import json
-import re
 import secrets
-from collections.abc import Sequence
-from typing import Any
+import sys
 
 from registry import COMPATIBLE_VERSION, __version__
 from registry.cli.command import CommandError, Invocation, command
@@ -32,55 +30,45 @@ def keygen(call: Invocation) -> None:
     "validate [options] FILE_OR_DIRECTORY...",
     Flag("config-format", "Read every file as hcl or json.", default=""),
     Flag("plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"),
-    switch("quiet", "Print nothing if the configuration is valid."),
+    switch("quiet", "Print only errors."),
     FORMAT_FLAG,
     http="",
 )
 def validate(call: Invocation) -> int:
-    """Checks configuration files and directories as the agent would at its start.
+    """Reports what an agent would do with configuration files and directories.
 
-    Files that hold only services, checks and watches need no data_dir.
+    It lists what works, what is translated, what has no effect and what will fail. In a pipe, a
+    configuration in which everything works gives only the last line. Files, addresses and users
+    that this host lacks are named, but do not make the configuration invalid. Files that only add
+    definitions or some keys to an agent need no data_dir.
     """
-    from registry.agent.process.startup import validate_paths
+    from registry.agent.process.validation import validate_paths
+    from registry.cli.findings_report import print_json, print_report
 
     if not call.arguments:
         raise CommandError("Must specify at least one config file or directory")
     if call["format"] not in ("pretty", "json"):
         raise CommandError(f"Unknown format: {call['format']}")
-    problems: Sequence[ConfigError] = ()
-    warnings: Sequence[str] = ()
     try:
-        warnings = validate_paths(
+        findings, mistakes = validate_paths(
             call.arguments, call["config-format"], call["plugin-dir"]
-        ).warnings
-    except ConfigError as problem:
-        if problem.field == "config-format":
-            raise CommandError("-config-format must be either 'hcl' or 'json") from problem
-        if call["format"] == "pretty":
-            raise CommandError(f"Config validation failed: {problem.text()}") from problem
-        problems = problem.problems
+        )
+    except ConfigError as error:
+        raise CommandError("-config-format must be either 'hcl' or 'json") from error
     if call["format"] == "json":
-        facts = {
-            "Valid": not problems,
-            "Problems": [_problem_view(each) for each in problems],
-            "Warnings": list(warnings),
-        }
-        print(json.dumps(facts, indent=4))
-    elif not call["quiet"]:
+        print_json(findings, mistakes.found)
+        return 1 if mistakes.found else 0
+    if not call["quiet"]:
+        print_report(findings)
+    if mistakes.found:
+        # Both outputs on one screen would show each mistake twice.
+        is_shown = sys.stdout.isatty() and sys.stderr.isatty() and not call["quiet"]
+        details = 'see "Will fail" above' if is_shown else mistakes.error.text()
+        sys.stdout.flush()
+        raise CommandError(f"Config validation failed: {details}")
+    if not call["quiet"]:
         print("Configuration is valid!")
-    return 1 if problems else 0
-
-
-def _problem_view(problem: ConfigError) -> dict[str, Any]:
-    """A configuration error as JSON data. `Line` is 0 if it is unknown."""
-    where = re.fullmatch(r"(?s)(.*?)(?::(\d+))?(?::\d+)?", problem.file or "")
-    assert where is not None, "each part may be empty"
-    return {
-        "File": where[1],
-        "Line": int(where[2] or 0),
-        "Key": problem.field or "",
-        "Reason": problem.reason,
-    }
+    return 0
 
 
 @command("version [options]", FORMAT_FLAG, http="")

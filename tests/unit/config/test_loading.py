@@ -10,9 +10,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from registry.agent.process.startup import load_plugins, prepare, validate_paths
+from registry.agent.process.startup import load_plugins, prepare
+from registry.agent.process.validation import validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.findings import Verdict
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.loading import (
     LoadedConfig,
@@ -651,7 +653,7 @@ def test_expecting_one_server_means_bootstrap() -> None:
             id="commercial",
         ),
         pytest.param(
-            ["-dev", "-hcl", 'acl_token = "x"'],
+            ["-dev", "-hcl", 'acl_token = "x" acl { enabled = true }'],
             "the key acl_token is a former name",
             id="former name",
         ),
@@ -979,7 +981,7 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
         ),
         pytest.param(
             {**AGENT, "ui_dir": "/none/ui"},
-            "ui_config.dir: there is no directory /none/ui",
+            "dir: there is no directory /none/ui",
             id="directory of the web UI",
         ),
         pytest.param(
@@ -991,23 +993,25 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
 )
 def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str) -> None:
     file = write(tmp_path / "a.json", content)
-    outcomes = []
+    failing = (Verdict.FAILS, Verdict.FAILS_HERE)
+    found = [each for each in validate_paths([file]).findings if each.verdict in failing]
+    outcomes = ["; ".join(f"{each.place}: {each.reason}" for each in found)]
     only_definitions = content and set(content) <= {"service", "check", "watches"}
     more = ["-dev", "-enable-local-script-checks"] if only_definitions else []
     flags = parse_agent_flags([*more, f"-config-file={file}"])
-    for attempt in (lambda: validate_paths([file]), lambda: prepare(flags, load_plugins(flags))):
-        try:
-            attempt()
-        except ConfigError as problem:
-            outcomes.append(str(problem))
-        else:
-            outcomes.append("")
+    try:
+        prepare(flags, load_plugins(flags))
+    except ConfigError as problem:
+        outcomes.append(str(problem))
+    else:
+        outcomes.append("")
     assert all(reason in outcome if reason else not outcome for outcome in outcomes), outcomes
 
 
 def test_the_examples_of_the_repository_are_valid() -> None:
-    loaded = validate_paths([Path(__file__).parents[3] / "config.d"])
-    assert {service.name for service in loaded.services} == {"web", "reports"}
+    findings, mistakes = validate_paths([Path(__file__).parents[3] / "config.d"])
+    assert len([each for each in findings if each.subject.startswith("service ")]) == 2
+    assert mistakes.found == []
 
 
 def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
@@ -1102,11 +1106,6 @@ def test_which_files_of_a_directory_are_read(tmp_path: Path) -> None:
         load("-dev", f"-config-dir={tmp_path}")
 
 
-def test_validate_needs_a_path() -> None:
-    with pytest.raises(ConfigError, match="Must specify at least one config file or directory"):
-        validate_paths([])
-
-
 # -- random input
 
 json_values = st.recursive(
@@ -1145,10 +1144,7 @@ def load_bytes(directory: Path, name: str, content: bytes) -> None:
     flags = AgentFlags(values={}, dev=True, paths=(str(directory / name),))
     with contextlib.suppress(ConfigError):
         load_flags(flags, host=HOST)
-    try:
-        validate_paths([directory / name])
-    except ConfigError as error:
-        assert "\n" not in str(error)  # noqa: PT017 - both outcomes are right
+    assert all("\n" not in str(each) for each in validate_paths([directory / name]).mistakes.found)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)

@@ -1,0 +1,121 @@
+"""Finds out what an agent would do with configuration files, for `registry validate`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from registry.agent.local.preparing import service_checks
+from registry.agent.process.startup import load_plugins, start_errors
+from registry.config.files import ConfigSource, read_paths
+from registry.config.findings import Finding, Verdict
+from registry.config.flags import COMMAND_LINE, AgentFlags
+from registry.config.loading import Examination, examine_flags, file_formats, located
+from registry.config.mistakes import HostProblem, Mistakes
+from registry.errors import ConfigError
+from registry.plugins import Plugins
+
+#: A file with one of these keys describes an agent, so it must be complete.
+_KEYS_OF_AN_AGENT = {"data_dir", "server", "datacenter", "node_name", "bind_addr", "retry_join"}
+#: What a part of a configuration may expect from the rest.
+_REST = {"data_dir": "/nonexistent", "bind_addr": "127.0.0.1", "enable_local_script_checks": True}
+
+
+class Validation(NamedTuple):
+    """All findings, and the errors among them that make the configuration invalid on every host."""
+
+    findings: list[Finding]
+    mistakes: Mistakes
+
+
+def validate_paths(
+    paths: Sequence[str | Path], config_format: str = "", plugin_dirs: Sequence[str] = ()
+) -> Validation:
+    """Examine files and directories as one configuration.
+
+    Raises `ConfigError` only if `config_format` is unknown.
+    """
+    flags = AgentFlags(
+        values={},
+        paths=tuple(map(str, paths)),
+        config_format=config_format,
+        plugin_dirs=tuple(plugin_dirs),
+    )
+    try:
+        with closing(load_plugins(flags)) as plugins:
+            if _is_only_a_part(flags, plugins):
+                flags = replace(flags, values=_REST)
+            examination = examine_flags(flags, plugins)
+            _add_start_errors(examination, plugins)
+    except ConfigError as error:  # mostly of a plugin that cannot be loaded
+        if error.field == "config-format":
+            raise
+        return Validation(list(map(_failure, error.problems)), Mistakes(list(error.problems)))
+    loaded, sources, mistakes, _ = examination
+    findings = [*map(_failure, mistakes.found), *loaded.findings, *_keys(sources)]
+    findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
+    return Validation(
+        [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
+        Mistakes([each for each in mistakes.found if not isinstance(each, HostProblem)]),
+    )
+
+
+def _is_only_a_part(flags: AgentFlags, plugins: Plugins) -> bool:
+    """Return whether the paths add definitions or some keys to an agent that others configure."""
+    read = list(read_paths(flags.paths, flags.config_format, file_formats(plugins), Mistakes()))
+    keys = {path for source in read for path in source.written()}
+    if keys:
+        are_files = [source.name for source in read] == [str(Path(path)) for path in flags.paths]
+        return are_files and keys.isdisjoint(_KEYS_OF_AN_AGENT)
+    return any(any(source.decoded.definitions.values()) for source in read)
+
+
+def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
+    loaded, sources, mistakes, is_settled = examination
+    if not is_settled:
+        return
+    places = {each.subject: each.place for each in loaded.definition_findings}
+    for service in loaded.services:
+        place = places[f"service {service.id or service.name}"]
+        places |= {f"check {check.id}": place for check in service_checks(service)}
+    more = Mistakes()
+    with more.collect():
+        start_errors(loaded, plugins).raise_any()
+    for problem in more.found:
+        if problem.field in places:
+            mistakes.add(
+                ConfigError(problem.reason, file=places[problem.field], field=problem.field)
+            )
+        else:
+            mistakes.add(located(sources, problem))
+
+
+def _failure(problem: ConfigError) -> Finding:
+    verdict = Verdict.FAILS_HERE if isinstance(problem, HostProblem) else Verdict.FAILS
+    reason = str(problem).removeprefix(f"{problem.file}: ")
+    return Finding(verdict, problem.field or "", reason, problem.file or "")
+
+
+def _place(sources: Sequence[ConfigSource], finding: Finding) -> str:
+    return located(sources, ConfigError("", field=finding.subject)).file or ""
+
+
+def _without_disproved(findings: Sequence[Finding]) -> list[Finding]:
+    """Leave out "works" for each subject that has another verdict than a warning."""
+    harmless = (Verdict.WORKS, Verdict.WARNING)
+    judged = {(each.subject, each.place) for each in findings if each.verdict not in harmless}
+    return [
+        each
+        for each in findings
+        if each.verdict is not Verdict.WORKS or (each.subject, each.place) not in judged
+    ]
+
+
+def _keys(sources: Sequence[ConfigSource]) -> Iterator[Finding]:
+    for source in sources:
+        for path in source.written():
+            yield Finding(Verdict.WORKS, path, place=source.locate(path))

@@ -1,0 +1,94 @@
+"""Prints the findings of `registry validate`: one section per verdict, and a summary."""
+
+from __future__ import annotations
+
+import json
+import sys
+import textwrap
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from registry.cli.output import say_styled, table
+from registry.config.findings import Finding, Verdict, file_and_line, warning_lines
+from registry.errors import ConfigError
+
+_WIDTH = 100
+
+
+class _Section(NamedTuple):
+    title: str
+    style: str  # the parameters of an ANSI escape sequence
+
+
+#: In the order of the report: the most urgent is last, where a terminal leaves it in view.
+_SECTIONS = {
+    Verdict.WORKS: _Section("Works", "1;32"),
+    Verdict.TRANSLATED: _Section("Translated", "1;36"),
+    Verdict.NO_EFFECT: _Section("No effect", "1;33"),
+    Verdict.WARNING: _Section("Warnings", "1;33"),
+    Verdict.FAILS_HERE: _Section("Will fail on this host", "1;35"),
+    Verdict.FAILS: _Section("Will fail", "1;31"),
+}
+
+
+def print_json(findings: Sequence[Finding], errors: Sequence[ConfigError]) -> None:
+    """`Line` is 0 if it is unknown."""
+    facts = {
+        "Valid": not errors,
+        "Problems": [_view(each.file or "", each.field or "", each.reason) for each in errors],
+        "Warnings": warning_lines(each for each in findings if each.verdict is not Verdict.FAILS),
+        "Findings": [
+            {"Verdict": each.verdict.value} | _view(each.place, each.subject, each.reason)
+            for each in findings
+        ],
+    }
+    print(json.dumps(facts, indent=4))
+
+
+def _view(place: str, key: str, reason: str) -> dict[str, str | int]:
+    file, line = file_and_line(place)
+    return {"File": file, "Line": line, "Key": key, "Reason": reason}
+
+
+def print_report(findings: Sequence[Finding]) -> None:
+    """Print nothing into a pipe if the result says it all: scripts compare it with one line."""
+    counts = Counter(each.verdict for each in findings)
+    if not sys.stdout.isatty() and set(counts) in (set(), {Verdict.WORKS}, {Verdict.FAILS}):
+        return
+    in_order = sorted(findings, key=lambda each: file_and_line(each.place))
+    for verdict, (title, style) in _SECTIONS.items():
+        if section := [each for each in in_order if each.verdict is verdict]:
+            say_styled(f"{title}:", style)
+            lines = _by_file(section) if verdict is Verdict.WORKS else _by_line(section)
+            print(textwrap.indent("\n".join(lines), "  "), end="\n\n")
+    parts = [f"{_SECTIONS[each].title.lower()} {counts[each]}" for each in Verdict if counts[each]]
+    print("Summary:", ", ".join(parts) or "no keys and no definitions")
+
+
+def _by_file(findings: Sequence[Finding]) -> Iterator[str]:
+    """Yield each file, and below it the subjects with their line numbers, several on a line."""
+    for file, group in groupby(findings, key=lambda each: file_and_line(each.place)[0]):
+        yield file
+        line = " "
+        for each in group:
+            number = file_and_line(each.place)[1]
+            item = f" {each.subject} (line {number})," if number else f" {each.subject},"
+            if len(line + item) > _WIDTH and line.strip():
+                yield line
+                line = " "
+            line += item
+        yield line.removesuffix(",")
+
+
+def _by_line(findings: Sequence[Finding]) -> list[str]:
+    return [table([(each.place or "-", _text(each)) for each in findings])]
+
+
+def _text(finding: Finding) -> str:
+    if finding.verdict is Verdict.TRANSLATED:
+        return f"{finding.subject} -> {finding.reason}"
+    if finding.verdict is Verdict.NO_EFFECT:
+        return f"{finding.subject}: {finding.reason}"
+    return finding.reason  # it names its subject

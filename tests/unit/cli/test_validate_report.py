@@ -1,0 +1,155 @@
+"""The report of `registry validate`."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.config.loading import load_config
+from registry.testing.command_line import RunCommand
+
+AGENT = {"data_dir": "data", "bind_addr": "127.0.0.1"}
+OF_CONSUL = """data_dir = "data"
+bind_addr = "127.0.0.1"
+ui = true
+connect { enabled = true }
+peering { enabled = false }
+"""
+DEFINITIONS = """{"service": {"name": "a_b"},
+"watches": [{"type": "nodes", "args": ["x"]}]}"""
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    (tmp_path / "d").mkdir()
+    (tmp_path / "d" / "a.hcl").write_text(OF_CONSUL)
+    (tmp_path / "d" / "b.json").write_text(DEFINITIONS)
+    return tmp_path / "d"
+
+
+@pytest.mark.usefixtures("directory")
+def test_each_key_and_definition_has_a_verdict_and_a_place(cli: RunCommand) -> None:
+    assert cli("validate", "d").out.splitlines() == [
+        "Works:",
+        "  d/a.hcl",
+        "    data_dir (line 1), bind_addr (line 2), peering.enabled (line 5)",
+        "  d/b.json",
+        "    service a_b (line 1), watch nodes (line 2)",
+        "",
+        "Translated:",
+        "  d/a.hcl:3  ui -> ui_config.enabled",
+        "",
+        "No effect:",
+        "  d/a.hcl:4  connect.enabled: there is no service mesh",
+        "",
+        "Warnings:",
+        "  d/b.json:1  service name 'a_b' may not be found in DNS: some resolvers refuse characters"
+        " other than letters, digits and dashes",
+        "",
+        "Summary: works 5, translated 1, no effect 1, warnings 1",
+        "Configuration is valid!",
+    ]
+    assert cli("validate", "-quiet", "d") == (0, "", "")
+
+
+def test_mistakes_of_all_steps_hide_neither_each_other_nor_the_rest(
+    cli: RunCommand, directory: Path
+) -> None:
+    (directory / "c.hcl").write_text(
+        'check { name = "script" args = ["x"] interval = "1s" }\n'
+        'checks = [{ name = "orphan" ttl = "1s" service_id = "none" }]\n'
+        "auto_config { enabled = true }\n"
+        "nonsense = 1\n"
+    )
+    done = cli("validate", "d")
+    others, _, failures = done.out.partition("Will fail:\n")
+    assert [line.split()[0] for line in failures.splitlines()[:4]] == [
+        f"d/c.hcl:{line}" for line in (1, 2, 3, 4)
+    ]
+    assert "connect.enabled" in others
+    assert "d/c.hcl" not in others
+    assert (done.status, done.err.splitlines()[0]) == (1, "Config validation failed: 4 mistakes")
+    assert cli("validate", "-quiet", "d") == (1, "", done.err)
+
+
+def test_a_broken_rule_does_not_hide_the_other_findings(cli: RunCommand, directory: Path) -> None:
+    (directory / "c.hcl").write_text(
+        'protocol = 9\ncheck { id = "c" args = ["x"] interval = "1s" }'
+    )
+    out = cli("validate", "d").out
+    assert out.endswith("translated 1, no effect 1, warnings 1, will fail 2\n")
+
+
+@pytest.mark.parametrize(
+    ("keys", "named"),
+    [
+        ({"ca_file": "/none/a", "cert_file": "/none/b", "key_file": "/none/c"}, 3),
+        ({"tls": {"https": {"ca_path": "/none"}}}, 1),
+        ({"bind_addr": "192.0.2.1", "pid_file": "/none/pid", "ui_dir": "/none"}, 3),
+    ],
+)
+def test_what_this_host_lacks_is_named_but_valid(
+    cli: RunCommand, tmp_path: Path, keys: dict[str, Any], named: int
+) -> None:
+    (tmp_path / "a.json").write_text(json.dumps(AGENT | keys))
+    done = cli("validate", "a.json")
+    assert (done.status, done.err) == (0, "")
+    assert done.out.endswith(f"will fail on this host {named}\nConfiguration is valid!\n")
+    assert done.out.partition("Will fail on this host:")[2].count("a.json:1") == named
+
+
+def test_a_file_that_is_there_but_unusable_is_invalid(cli: RunCommand, tmp_path: Path) -> None:
+    (tmp_path / "a.json").write_text(json.dumps(AGENT | {"ca_file": "a.json"}))
+    assert "no certificates in PEM form" in cli("validate", "a.json").err
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "status"),
+    [
+        pytest.param("xds { update_max_per_second = 1 }", "d/a.hcl", 0, id="some keys"),
+        pytest.param("xds { update_max_per_second = 1 }", "d", 1, id="a directory"),
+        pytest.param("server = true", "d/a.hcl", 1, id="an agent"),
+    ],
+)
+def test_only_a_part_needs_no_data_dir(
+    cli: RunCommand, directory: Path, text: str, path: str, status: int
+) -> None:
+    (directory / "a.hcl").write_text(text)
+    done = cli("validate", path)
+    assert (done.status, "data_dir" in done.out) == (status, bool(status))
+
+
+def test_json_has_the_findings_and_the_warnings_of_the_agent(
+    cli: RunCommand, directory: Path
+) -> None:
+    facts = json.loads(cli("validate", "-format=json", str(directory)).out)
+    assert {
+        "Verdict": "translated",
+        "File": str(directory / "a.hcl"),
+        "Line": 3,
+        "Key": "ui",
+        "Reason": "ui_config.enabled",
+    } in facts["Findings"]
+    assert len(facts["Findings"]) == 8
+    assert facts["Warnings"] == list(load_config([f"-config-dir={directory}"]).warnings)
+
+
+def test_a_terminal_gets_colours_and_the_report_of_a_faultless_file(tmp_path: Path) -> None:
+    (tmp_path / "a.json").write_text(json.dumps(AGENT))
+    ours, theirs = pty.openpty()
+    with open(ours, "rb", buffering=0) as screen, open(theirs, "wb") as terminal:
+        subprocess.run(
+            [sys.executable, "-m", "registry", "validate", tmp_path],
+            stdout=terminal,
+            env={name: value for name, value in os.environ.items() if name != "NO_COLOR"},
+            check=True,
+            timeout=120,
+        )
+        assert screen.readline() == b"\033[1;32mWorks:\033[0m\r\n"
