@@ -40,7 +40,7 @@ class AgentUnreachable(Unavailable):
 class Settings(NamedTuple):
     """The agent's address and how to connect to it. Empty fields are read from the environment."""
 
-    address: str = ""  # host:port, http://, https:// or unix:///path
+    address: str = ""  # host:port, http(s)://host:port/prefix or unix:///path
     token: str = ""
     token_file: str = ""
     ca_file: str = ""
@@ -59,6 +59,7 @@ class Connector:
     def __init__(self, settings: Settings) -> None:
         address = settings.address or environment("HTTP_ADDR") or DEFAULT_ADDRESS
         self.url, self._unix = _parse_address(address)
+        self._prefix = urlsplit(self.url).path
         self._settings, self._headers = settings, _fixed_headers(settings)
         _validate_ca_files(settings)
 
@@ -74,7 +75,8 @@ class Connector:
         """Yield the response on a new connection. Raises `AgentUnreachable`, also for its body."""
         with closing(self._connection(timeout)) as connection:
             try:
-                connection.request(method, target, body, {**self._headers, **(headers or {})})
+                all_headers = {**self._headers, **(headers or {})}
+                connection.request(method, self._prefix + target, body, all_headers)
                 yield connection.getresponse()
             except (OSError, http.client.HTTPException) as problem:
                 raise self._unreachable(method, target, problem) from problem
@@ -98,7 +100,10 @@ class Connector:
 
 
 def _parse_address(address: str) -> tuple[str, str]:
-    """`(base url, unix socket path or "")`. Raises `ConfigError` if the address is invalid."""
+    """`(base url, unix socket path or "")`. Raises `ConfigError` if the address is invalid.
+
+    The path in an HTTP address is the prefix under which a reverse proxy serves the agent.
+    """
     if address.startswith("unix://"):
         return "http://unix", address.removeprefix("unix://")
     scheme, separator, _ = address.partition("://")
@@ -118,7 +123,9 @@ def _parse_address(address: str) -> tuple[str, str]:
             f"not an address of an agent: {shown} (want host:port, http://, https:// or unix://)"
         )
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
-    return f"{parts.scheme}://{host}:{port or (443 if parts.scheme == 'https' else 80)}", ""
+    port = port or (443 if parts.scheme == "https" else 80)
+    prefix = quote(parts.path.rstrip("/"), safe="/%:@+=,;", errors="surrogateescape")
+    return f"{parts.scheme}://{host}:{port}{prefix}", ""
 
 
 def _fixed_headers(settings: Settings) -> dict[str, str]:

@@ -40,7 +40,7 @@ def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:
 CLIENT_FLAGS = (
     Flag(
         "http-addr",
-        "Address of the agent: host:port, http://, https:// or unix:///path. Also from "
+        "Address of the agent: host:port, http(s)://host:port[/prefix] or unix:///path. Also from "
         "REGISTRY_HTTP_ADDR or CONSUL_HTTP_ADDR. Default: http://127.0.0.1:8500",
         default="",
         metavar="address",

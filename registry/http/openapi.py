@@ -130,7 +130,7 @@ def document(endpoints: Iterable[RoutedPattern]) -> dict[str, Any]:
             "version": COMPATIBLE_VERSION,
             "description": _DESCRIPTION,
         },
-        "servers": [{"url": "/"}],
+        "servers": [{"url": ".."}],  # relative to `PATH`, so it holds under a proxy's prefix
         "security": [{}, {"token": []}, {"bearer": []}],
         "tags": [{"name": tag} for tag in sorted({_tag(path) for path in paths})],
         "paths": paths,

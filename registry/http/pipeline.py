@@ -245,7 +245,8 @@ class RequestPipeline:
         elif (target := self.router.redirect(incoming.raw_path)) is None:
             response = ApiResponse(404)
         elif incoming.method in READING:
-            response = redirection(incoming.method, location(target, incoming.query))
+            moved = location(target, incoming.query)
+            response = redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
         else:
             response = text_response(NOT_REDIRECTED, 400)
         if await self.router.load(path):
@@ -277,6 +278,8 @@ class RequestPipeline:
         headers = response.headers
         if response.content_type:
             headers.append(("Content-Type", response.content_type))
+        if response.stream is not None:
+            headers.append(("X-Accel-Buffering", "no"))  # else nginx holds the lines back
         if self._extra_headers:
             given = {name.lower() for name, _ in headers}
             headers.extend(item for item in self._extra_headers if item[0].lower() not in given)

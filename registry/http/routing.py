@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from urllib.parse import quote
 
 import msgspec
 
 from registry.http.api import HTML_TYPE, ApiResponse, Handler, Route, Routes, decode_path
 from registry.http.operations import Operation
+from registry.http.public_paths import reference
 
 #: Order of methods in `Allow`.
 METHOD_ORDER = ("GET", "POST", "PUT", "DELETE")
@@ -161,7 +162,11 @@ def location(raw_path: bytes, query: bytes) -> str:
     return f"{target}?{query.decode('latin-1')}" if query else target
 
 
-def redirection(method: str, target: str) -> ApiResponse:
+def redirection(
+    method: str, headers: Mapping[str, str], raw_path: bytes, target: str
+) -> ApiResponse:
+    """Return the response that sends a request for `raw_path` to `target`, a path of this agent."""
+    target = reference(headers, raw_path, target)
     response = ApiResponse(301, headers=[("Location", target)])
     if method in ("GET", "HEAD"):
         response.content_type = HTML_TYPE

@@ -17,7 +17,7 @@ const noInlineStyles: Plugin = {
 
 export default defineConfig({
   plugins: [noInlineStyles, svelte()],
-  // Addresses are relative to <base>, which the agent sets to `ui_content_path`.
+  // Addresses are relative to <base>, which the agent sets to the path of the UI.
   base: "./",
   build: {
     outDir: "built",

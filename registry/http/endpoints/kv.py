@@ -205,7 +205,8 @@ async def get(request: ApiRequest) -> ApiResponse:
     raw_path, raw_query = request.raw_target
     if b"//" in raw_path and not await _exists(request, key):
         # Readers that join "app/" and "/port" rely on Consul's redirect.
-        return redirection("GET", location(re.sub(b"//+", b"/", raw_path), raw_query))
+        moved = location(re.sub(b"//+", b"/", raw_path), raw_query)
+        return redirection("GET", request.headers, raw_path, moved)
     if _KEYS.of(request):
         separator = (_SEPARATOR if _SEPARATOR.is_in(request) else _MISSPELLED).bytes_of(request)
         names = KvKeys(prefix=key, separator=separator)

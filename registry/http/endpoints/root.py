@@ -21,7 +21,7 @@ async def index(request: ApiRequest) -> ApiResponse:
     config = request.agent.config
     if request.method == "OPTIONS" or not serves_ui(config):
         return text_response("Consul Agent")
-    response = redirection(request.method, ui_path(config))
+    response = redirection(request.method, request.headers, b"/", ui_path(config))
     # Browsers store redirects. Without this header they would still use it after the UI has moved
     # or been disabled.
     response.headers.append(("Cache-Control", "no-cache"))

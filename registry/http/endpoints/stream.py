@@ -120,7 +120,7 @@ async def stream(request: ApiRequest) -> ApiResponse:
     first = await follower.changed()
     if seen == "now":
         first = msgspec.structs.replace(first, parts=tuple(() for _ in topics))
-    headers = [("Cache-Control", "no-store"), ("X-Accel-Buffering", "no")]
+    headers = [("Cache-Control", "no-store")]
     events = follower.events(first)
     return ApiResponse(200, b"", EVENTS_TYPE, headers, stream=events, is_endless=True)
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
+from registry.http.public_paths import named_prefix, way_up
 
 BUILT = Path(__file__).parents[2] / "ui" / "built"
 
@@ -72,21 +73,21 @@ class _Files:
     def __init__(self, config: AgentConfig) -> None:
         self._is_ours = not config.ui_config.dir
         self._directory = Path(config.ui_config.dir or BUILT)
-        self._path = ui_path(config).encode()
+        self._path = ui_path(config)
 
     async def answer(self, request: ApiRequest) -> ApiResponse:
-        known = request.headers.get("if-none-match", "")
-        return await asyncio.to_thread(self._answer, request.argument, known)
+        return await asyncio.to_thread(self._answer, request)
 
-    def _answer(self, name: str, known: str) -> ApiResponse:
-        """Return the file, or 304 if its tag is in `known`, the value of `If-None-Match`."""
+    def _answer(self, request: ApiRequest) -> ApiResponse:
+        """Return the file, or 304 if its tag is in `If-None-Match`."""
+        name, known = request.argument, request.headers.get("if-none-match", "")
         if name == "" or name.endswith("/"):
             name += PAGE
         body = self._read(name)
         if body is None:
             name, body = PAGE, self._page_for(name)
         if name == PAGE:
-            body = self._insert_path(body)
+            body = self._insert_path(body, request)
         # Weak, because the same file may be sent compressed.
         tag = f'W/"{blake2b(body, digest_size=12).hexdigest()}"'
         keep = _FOREVER if self._is_ours and name.startswith(_HASHED) else "no-cache"
@@ -96,10 +97,18 @@ class _Files:
             return ApiResponse(304, headers=headers)
         return ApiResponse(200, body, _media_type(name), headers, is_file=True)
 
-    def _insert_path(self, page: bytes) -> bytes:
-        """Insert `ui_config.content_path` into the page."""
-        page = page.replace(_BASE, _BASE.replace(b"/ui/", self._path), 1)
-        return _TEMPLATE.sub(lambda m: self._path if m[1] == b"ContentPath" else b"false", page)
+    def _insert_path(self, page: bytes, request: ApiRequest) -> bytes:
+        """Insert the path of the UI, as the browser knows it, into the page.
+
+        Our UI takes what precedes `data-path` in its base for the prefix of the API. Other UIs may
+        not expect a relative base.
+        """
+        prefix = named_prefix(request.headers, self._path)
+        base = path = prefix + self._path
+        if self._is_ours and not prefix:
+            base = way_up(request.raw_target[0].count(b"/") - self._path.count("/"))
+        page = page.replace(_BASE, f'<base href="{base}" data-path="{self._path}">'.encode(), 1)
+        return _TEMPLATE.sub(lambda m: path.encode() if m[1] == b"ContentPath" else b"false", page)
 
     def _page_for(self, name: str) -> bytes:
         """Return the page if `name` may be a view of it. Raise `HttpError` 404 otherwise.

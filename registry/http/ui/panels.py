@@ -70,7 +70,9 @@ async def _page(request: ApiRequest) -> ApiResponse:
     found = list(_panels(agent))
     if not request.argument:
         await Guard("agent", OWN_NODE, "read").validate(request)  # it reports on the plugins
-        shown = [each for each, _ in found]
+        # Relative links stay under the prefix of a proxy.
+        base = _base(agent.config)
+        shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
         html = panel_page.listed(agent.node_name, agent.datacenter, shown, agent.plugins.report())
         return _answer(html, panel_page.LIST_POLICY)
     for each, panel in found:

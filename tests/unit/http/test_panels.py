@@ -155,16 +155,16 @@ async def test_the_list_shows_each_panel_in_a_sandboxed_frame() -> None:
     )
     async with agent(mine=mine, other=Panels(panel())) as (client, _):
         answer = await client.get("/ui/panels/")
-        assert (await client.get("/ui/panels")).headers["Location"] == "/ui/panels/"
+        assert (await client.get("/ui/panels")).headers["Location"] == "../ui/panels/"
     assert "<script" not in answer.text
     frames = re.findall(r"<iframe ([^>]*)>", answer.text)
     assert [re.findall(r'src="([^"]*)"', frame) for frame in frames] == [
-        ["/ui/panels/mine/it"],
-        ["/ui/panels/other/it"],
+        ["mine/it"],
+        ["other/it"],
     ]
     assert all(" sandbox " in frame for frame in frames)
     assert 'height="1600"' in frames[0]
-    assert '<form action="/ui/panels/mine/of-key">' in answer.text
+    assert '<form action="mine/of-key">' in answer.text
     directives = policy(answer)
     assert directives["default-src"] == "'none'"
     assert directives["frame-src"] == "'self'"

@@ -47,9 +47,9 @@ async def browser(**settings: Any) -> AsyncIterator[httpx.AsyncClient]:
 async def test_the_root_redirects_to_the_ui(method: str, ours: Path) -> None:
     async with browser(enabled=True, content_path="/see/here") as client:
         answer = await client.request(method, "/")
-        assert (answer.status_code, answer.headers["Location"]) == (301, "/see/here/")
+        assert (answer.status_code, answer.headers["Location"]) == (301, "./see/here/")
         assert answer.headers["Cache-Control"] == "no-cache"
-        assert (await client.request(method, "/see/here")).headers["Location"] == "/see/here/"
+        assert (await client.request(method, "/see/here")).headers["Location"] == "../see/here/"
 
 
 async def test_without_the_ui_there_are_no_files(ours: Path) -> None:
@@ -73,7 +73,8 @@ async def test_without_the_ui_there_are_no_files(ours: Path) -> None:
 async def test_every_view_gets_the_page(path: str, ours: Path) -> None:
     async with browser(enabled=True) as client:
         answer = await client.get(f"/ui/{path}")
-    assert (answer.status_code, answer.text) == (200, PAGE)
+    base = f'"{"../" * path.count("/") or "./"}" data-path="/ui/"'
+    assert (answer.status_code, answer.text) == (200, PAGE.replace('"/ui/"', base))
     assert answer.headers["Content-Type"] == "text/html; charset=utf-8"
     assert answer.headers["Content-Security-Policy"] == ui_files.POLICY
     assert answer.headers["Cache-Control"] == "no-cache"
@@ -107,7 +108,7 @@ async def test_an_unchanged_file_is_304(known: str, ours: Path) -> None:
     async with browser(enabled=True) as client:
         first = await client.get("/ui/")
         tag = first.headers["ETag"]
-        again = await client.get("/ui/dc1/kv", headers={"If-None-Match": known.format(tag=tag)})
+        again = await client.get("/ui/dc1", headers={"If-None-Match": known.format(tag=tag)})
         assert (again.status_code, again.content, again.headers["ETag"]) == (304, b"", tag)
         assert "Content-Length" not in again.headers
         assert "Transfer-Encoding" not in again.headers
@@ -122,7 +123,7 @@ async def test_an_unchanged_file_is_304(known: str, ours: Path) -> None:
 async def test_the_page_contains_its_base_path(ours: Path) -> None:
     async with browser(enabled=True, content_path="/see/here/") as client:
         page = (await client.get("/see/here/dc1/kv")).text
-        assert '<base href="/see/here/">' in page
+        assert '<base href="../" data-path="/see/here/">' in page
         assert (await client.get("/see/here/assets/main-Ab12_-xy.js")).status_code == 200
         assert (await client.get("/ui/")).status_code == 404
 

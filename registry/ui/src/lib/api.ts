@@ -3,6 +3,7 @@
 import { untrack } from "svelte";
 import { denialOf } from "./access/denials";
 import { Identity, identity, switchTo } from "./access/identity.svelte";
+import { prefix } from "./base";
 import { escaped } from "./paths";
 import { router } from "./router.svelte";
 
@@ -79,12 +80,12 @@ export async function request(
   if (method !== "GET") headers.set("X-Requested-With", "registry-ui");
   let response: Response;
   try {
-    response = await fetch(address(target, withDatacenter(target, query)), {
+    response = await fetch(prefix + address(target, withDatacenter(target, query)), {
       ...init,
       method,
       headers,
       signal: AbortSignal.any([caller.requests.signal, ...(init.signal ? [init.signal] : [])]),
-      credentials: "omit",
+      credentials: "same-origin", // a proxy may ask for a password or a cookie
       cache: "no-store",
     });
   } catch (problem) {

@@ -1,8 +1,7 @@
 /** The router: `/ui/DATACENTER/PAGE/NAME?filters`. The URL holds the whole view, so it can be shared. */
 
+import { base } from "./base";
 import { path } from "./paths";
-
-const base = new URL(document.baseURI).pathname;
 
 export interface Place {
   /** "" until the agent has reported its datacenter. */

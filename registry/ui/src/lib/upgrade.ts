@@ -4,13 +4,14 @@
  */
 
 import { request } from "./api";
+import { base, prefix } from "./base";
 
 /** A tab younger than this already has the current file names, so a reload would not help. */
 const FRESH_MS = 10_000;
 
 addEventListener("vite:preloadError", () => {
   if (performance.now() < FRESH_MS) return;
-  const isThere = request("GET", new URL(document.baseURI).pathname);
+  const isThere = request("GET", base.slice(prefix.length));
   isThere.then(
     () => location.reload(),
     () => {}, // the page reports that the agent is down

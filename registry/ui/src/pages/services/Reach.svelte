@@ -1,6 +1,7 @@
 <script lang="ts" module>
   import { agent } from "../../lib/agent.svelte";
   import { address, path } from "../../lib/api";
+  import { prefix } from "../../lib/base";
   import { router } from "../../lib/router.svelte";
 
   const inDatacenter = () => router.place.datacenter || agent.datacenter;
@@ -10,7 +11,7 @@
 
   export function curlLine(service: string): string {
     const query = { passing: true, dc: inDatacenter() };
-    return `curl '${location.origin}${address(path("/v1/health/service", service), query)}'`;
+    return `curl '${location.origin}${prefix}${address(path("/v1/health/service", service), query)}'`;
   }
 </script>
 
