@@ -26,7 +26,7 @@ from registry.values.certificate_names import dns_name_error
 CLOCK_SKEW = timedelta(minutes=5)
 
 #: RFC 5280, appendix A.
-_COMMON_NAME_BYTES_MAX = 64
+COMMON_NAME_BYTES_MAX = 64
 
 _PEM_BLOCK = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")
 
@@ -44,14 +44,28 @@ def public_key(key: str) -> str:
     return _private_key(key).public_key().public_bytes(Encoding.PEM, form).decode()
 
 
-def new_authority(key: str, name: str, lifetime: timedelta, domains: Sequence[str] = ()) -> str:
-    """Return the certificate of an authority. With `domains`, it can sign only names in them."""
+def new_authority(
+    key: str,
+    name: str,
+    lifetime: timedelta,
+    domains: Sequence[str] = (),
+    *,
+    is_numbered: bool = True,
+    uri: str = "",
+) -> str:
+    """Return the certificate of an authority. With `domains`, it can sign only names in them.
+
+    With `is_numbered`, a random number follows the name.
+    """
     private = _private_key(key)
     # Two authorities with one name would hide each other while both are trusted.
-    subject = _subject(f"{name} {x509.random_serial_number() % 16**16:x}")
+    subject = _subject(f"{name} {x509.random_serial_number() % 16**16:x}" if is_numbered else name)
     builder = _builder(subject, subject, private.public_key(), lifetime, is_authority=True)
     if domains:
         builder = builder.add_extension(x509.NameConstraints(_names(domains), None), critical=True)
+    if uri:
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+        builder = builder.add_extension(names, critical=False)
     return _signed(builder, private)
 
 
@@ -167,7 +181,7 @@ def _signed(
 
 
 def _subject(name: str) -> x509.Name:
-    short = name.encode()[:_COMMON_NAME_BYTES_MAX].decode(errors="ignore")
+    short = name.encode(errors="replace")[:COMMON_NAME_BYTES_MAX].decode(errors="ignore")
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, short)])
 
 

@@ -7,7 +7,13 @@ import os
 from datetime import timedelta
 from pathlib import Path
 
-from registry.certificates import new_authority, new_certificate, new_key, public_key
+from registry.certificates import (
+    COMMON_NAME_BYTES_MAX,
+    new_authority,
+    new_certificate,
+    new_key,
+    public_key,
+)
 from registry.cli.command import CommandError, Invocation, command, file_fails_as
 from registry.goflags import Flag, integer, switch
 from registry.private_files import open_private
@@ -22,6 +28,10 @@ _KINDS = ("server", "client", "cli")
 @command(
     "tls ca create [options]",
     Flag("additional-name-constraint", "Allow this domain too; repeatable.", repeat=True),
+    Flag("cluster-id", "Add the URI spiffe://ID.DOMAIN to the certificate.", default=""),
+    Flag(
+        "common-name", "Name of the authority; default Registry Agent CA and a number.", default=""
+    ),
     Flag("days", "Days until the authority expires; default 1825.", integer, 1825),
     _DOMAIN_FLAG,
     switch("name-constraint", "Let the authority sign only names in the domain, and localhost."),
@@ -36,12 +46,25 @@ def create_authority(call: Invocation) -> None:
     domain, more = _domain(call), call["additional-name-constraint"] or []
     if more and not call["name-constraint"]:
         raise CommandError("-additional-name-constraint requires -name-constraint")
+    if len(call["common-name"].encode(errors="replace")) > COMMON_NAME_BYTES_MAX:
+        raise CommandError(f"-common-name cannot be longer than {COMMON_NAME_BYTES_MAX} bytes")
     stem = f"{domain}-agent-ca"
     if existing := _existing(stem):
         raise CommandError(f"{existing} already exists.")
     key = new_key()
     domains = [domain, "localhost", *more] if call["name-constraint"] else []
-    _save(stem, new_authority(key, "Registry Agent CA", _lifetime(call), domains), key)
+    name, cluster = call["common-name"], call["cluster-id"]
+    if cluster and (error := dns_name_error(cluster)):
+        raise CommandError(f"-cluster-id: {error}")
+    certificate = new_authority(
+        key,
+        name or "Registry Agent CA",
+        _lifetime(call),
+        domains,
+        is_numbered=not name,
+        uri=f"spiffe://{cluster}.{domain}" if cluster else "",
+    )
+    _save(stem, certificate, key)
 
 
 @command(

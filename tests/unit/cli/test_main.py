@@ -168,7 +168,8 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "snapshot inspect": ("", set()),
     "snapshot restore": ("", SERVER_FLAGS),
     "snapshot save": ("", SERVER_FLAGS),
-    "tls ca create": ("additional-name-constraint days domain name-constraint", set()),
+    "tls ca create": ("additional-name-constraint cluster-id common-name days domain "
+                      "name-constraint", set()),
     "tls cert create": ("additional-dnsname additional-ipaddress ca cli client days dc domain key "
                         "node server", set()),
     "validate": ("config-format format plugin-dir quiet", set()),

@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from registry.certificates import dns_names_of
 from registry.cli.main import main
@@ -35,11 +36,20 @@ def test_openssl_accepts_the_names_that_the_authority_allows(name: str, is_valid
     assert (subprocess.run(verify.split(), check=False).returncode == 0) == is_valid
 
 
+def test_an_authority_with_its_own_name_and_a_cluster_id() -> None:
+    assert run("tls ca create -domain=shop -common-name=Shop -cluster-id=4a") == 0
+    certificate = x509.load_pem_x509_certificate(Path("shop-agent-ca.pem").read_bytes())
+    assert certificate.subject.rfc4514_string() == "CN=Shop"
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert [name.value for name in names] == ["spiffe://4a.shop"]
+
+
 @pytest.mark.parametrize(
     ("line", "error"),
     [
         ("ca create", "consul-agent-ca.pem already exists."),
         ("ca create -domain=../x", "is not a DNS name"),
+        ("ca create -domain=a -cluster-id=ä", "-cluster-id: "),
         ("cert create", "either -server, -client, or -cli"),
         ("cert create -server -cli", "either -server, -client, or -cli"),
         ("cert create -client -node=a", "-node requires -server"),
