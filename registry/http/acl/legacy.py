@@ -14,6 +14,7 @@ from registry.http.shapes.body_readers import BodyError, fields_of, object_schem
 from registry.http.shapes.views import View
 from registry.http.targets import write
 from registry.state.acl.legacy import DestroyLegacyToken, ListLegacyTokens, SetLegacyToken
+from registry.state.acl.setup import legacy_type_of
 from registry.state.acl.tokens import GetOwnToken
 from registry.values.acl import Token
 
@@ -47,7 +48,7 @@ _SET: Final[Parts] = (
 
 def _view(token: Token) -> LegacyTokenObject:
     return LegacyTokenObject.of(
-        token, id=token.secret_id, name=token.description, type=token.legacy_type
+        token, id=token.secret_id, name=token.description, type=legacy_type_of(token)
     )
 
 
@@ -88,9 +89,9 @@ async def clone(request: ApiRequest) -> ReadResponse[LegacyIdObject]:
     query = GetOwnToken(secret=_SECRET.of(request))
     meta = await find_one(request, query, _DENIED)
     token: Token = meta.value
-    if not token.legacy_type:
+    if not legacy_type_of(token):
         raise _DENIED.error(headers=index_headers(meta))
-    copy = SetLegacyToken(name=token.description, kind=token.legacy_type, rules=token.rules)
+    copy = SetLegacyToken(name=token.description, kind=legacy_type_of(token), rules=token.rules)
     return read_response(request, query, meta, LegacyIdObject(ID=await write(request, copy)))
 
 
@@ -99,7 +100,7 @@ async def info(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
     """Return a legacy token in a list, which is empty if it does not exist."""
     query = GetOwnToken(secret=_SECRET.of(request))
     meta = await ask(request, query)
-    found = [_view(meta.value)] if meta.value and meta.value.legacy_type else []
+    found = [_view(meta.value)] if meta.value and legacy_type_of(meta.value) else []
     return read_response(request, query, meta, found)
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from registry.acl.rights import Rights
 from registry.acl.rules import rules_error
-from registry.state.acl.setup import MANAGEMENT_LINKS
+from registry.state.acl.setup import MANAGEMENT_LINKS, legacy_type_of
 from registry.state.acl.tables import (
     TOKENS,
     TOKENS_TOPIC,
@@ -82,5 +82,5 @@ class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, 
         rights.validate("acl", "", "write")
 
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        yield from (token for token in TOKENS.scan(reader) if token.legacy_type)
+        yield from (token for token in TOKENS.scan(reader) if legacy_type_of(token))
         return acl_index(reader)

@@ -31,6 +31,8 @@ from registry.values.acl import (
 MANAGEMENT_LINKS: Final = (AclLink(MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME),)
 
 _BOOTSTRAP_INDEX: Final = "acl-bootstrap"
+_CONFIGURED: Final = "Master Token"
+_BOOTSTRAPPED: Final = "Bootstrap Token (Global Management)"
 _MANAGEMENT: Final = Policy(
     id=MANAGEMENT_POLICY_ID,
     name=MANAGEMENT_POLICY_NAME,
@@ -40,6 +42,20 @@ _MANAGEMENT: Final = Policy(
 _ANONYMOUS: Final = Token(
     accessor_id=ANONYMOUS_ACCESSOR, secret_id=ANONYMOUS_SECRET, description="Anonymous Token"
 )
+
+
+def legacy_type_of(token: Token) -> str:
+    """The type with which the old endpoints show a token; "" if they do not show it.
+
+    As in Consul, they also show the first management tokens.
+    """
+    is_first = token.description in (_CONFIGURED, _BOOTSTRAPPED)
+    is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
+    # A clone by the old endpoints would be global and never expire.
+    is_limited = token.local or token.expires_ms
+    return token.legacy_type or (
+        "management" if is_first and is_management and not is_limited else ""
+    )
 
 
 def bootstrap_index(reader: Reader) -> int:
@@ -75,9 +91,7 @@ class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True)
             save_token(tx, self.completed(_ANONYMOUS))
         if secret := self.master_secret:
             if token_with_secret(tx, secret) is None:
-                master = Token(
-                    secret_id=secret, description="Master Token", policies=MANAGEMENT_LINKS
-                )
+                master = Token(secret_id=secret, description=_CONFIGURED, policies=MANAGEMENT_LINKS)
                 save_token(tx, self.completed(master))
             close_bootstrap(tx)
 
@@ -105,7 +119,7 @@ class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_onl
             return refused
         tx.mark_changed(_BOOTSTRAP_INDEX)
         token = Token(
-            description="Bootstrap Token (Global Management)",
+            description=_BOOTSTRAPPED,
             policies=MANAGEMENT_LINKS,
             secret_id=self.secret,
         )
