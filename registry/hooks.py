@@ -704,6 +704,7 @@ class PluginContext(Protocol):
         """An `httpx.AsyncClient` for the local agent's HTTP API: `await client.get("/v1/kv/x")`.
 
         It sends no token. A plugin that needs rights sends a token from its own settings.
+        Without a plain HTTP port it uses HTTPS, and shows the certificate of that port.
         """
         ...
 

@@ -298,7 +298,7 @@ class AgentNode:
             facade.fields_changed()
             on_config()
 
-        facts = agent_facts(config, self.node_id, self.data_dir, facade.resolver)
+        facts = agent_facts(lambda: facade.config, self.node_id, self.data_dir, facade.resolver)
         lifecycle = Lifecycle(self.plugins, facts)
         reloader: Reloader = Reloader(
             self._startup, facade, sync, watches, lifecycle, on_config, on_plugins

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 import subprocess
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
+import uvloop
 
+from registry.agent.plugin_facts import local_client
 from registry.agent.process.listening import ListenAddress
 from registry.config.mistakes import KeyProblem
 from registry.config.tls import server_context
 from registry.http.server import HttpServer
+from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade
+from support.authorities import FileAuthority
 from support.secure_agents import config_of
 
 
@@ -70,5 +76,70 @@ async def test_a_silent_client_is_disconnected(files: dict[str, str]) -> None:
         async with asyncio.timeout(3):
             assert await reader.read() == b""
         writer.close()
+    finally:
+        await server.stop()
+
+
+def outcome(port: int, version: ssl.TLSVersion, keys: dict[str, str]) -> str:
+    """Return the start of the response to a request, or the reason of the TLS alert."""
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname, client.verify_mode, client.maximum_version = (
+        False,
+        ssl.CERT_NONE,
+        version,
+    )
+    if keys:
+        client.load_cert_chain(keys["cert_file"], keys["key_file"])
+    try:
+        with client.wrap_socket(socket.create_connection(("127.0.0.1", port), 20)) as wire:
+            # In TLS 1.3 the client is still sending when the server rejects its certificate.
+            head = b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 200000\r\n\r\n"
+            wire.sendall(head + bytes(200_000))
+            return wire.recv(8).decode()
+    except ssl.SSLError as error:
+        return str(error.reason).rpartition("ALERT_")[2]
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_a_rejected_client_gets_the_alert(run: Any, tmp_path: Path) -> None:
+    authority, other = FileAuthority(tmp_path / "own"), FileAuthority(tmp_path / "other")
+    config = config_of(authority.issue() | {"verify_incoming": True})
+    old, new = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
+
+    async def serve() -> None:
+        listeners = [ListenAddress("127.0.0.1", 0, tls=True)]
+        server = HttpServer(make_facade(config=config), listeners=listeners)
+        await server.start()
+        try:
+            for version, keys, expected in (
+                (new, {}, "CERTIFICATE_REQUIRED"),
+                (old, {}, "HANDSHAKE_FAILURE"),
+                (new, other.issue(), "UNKNOWN_CA"),
+                (old, other.issue(), "UNKNOWN_CA"),
+                (new, authority.issue(minutes=-1), "CERTIFICATE_EXPIRED"),
+                (old, authority.issue(), "HTTP/1.1"),
+            ):
+                assert await asyncio.to_thread(outcome, server.port, version, keys) == expected
+            newer = authority.issue() | {"tls_min_version": "TLSv1_3"}
+            server.configure(make_facade(config=config_of(newer)))
+            assert await asyncio.to_thread(outcome, server.port, old, {}) == "PROTOCOL_VERSION"
+        finally:
+            await server.stop()
+
+    run(serve())
+
+
+async def test_plugins_reach_an_agent_that_has_only_https(tmp_path: Path) -> None:
+    authority, (port,) = FileAuthority(tmp_path), free_ports(1)
+    keys = {"verify_incoming": True, "ports": {"http": -1, "https": port}}
+    facade = make_facade(config=config_of(authority.issue(minutes=-1) | keys))
+    server = HttpServer(facade)
+    await server.start()
+    try:
+        async with local_client(lambda: facade.config) as client:
+            with pytest.raises((httpx.TransportError, ssl.SSLError)):
+                await client.get("/v1/status/leader")
+            facade.config = config_of(authority.issue() | keys)  # a reload renews the certificate
+            assert (await client.get("/v1/status/leader")).status_code == 200
     finally:
         await server.stop()

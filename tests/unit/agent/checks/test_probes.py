@@ -273,9 +273,10 @@ async def test_http_certificates(tmp_path: Path, clients: HttpClients) -> None:
         assert refused.status == "critical"
         assert "certificate" in refused.output
         assert (await http_runner(clients, url, tls_skip_verify=True).run()).status == "passing"
-        trusting = HttpClients(ClientTls(ca_file=files["ca_file"]))
-        assert (await http_runner(trusting, url).run()).status == "passing"
-        await trusting.aclose()
+        for key in ("ca_file", "cert_file"):  # the second is no root, like an intermediate
+            trusting = HttpClients(ClientTls(ca_file=files[key]))
+            assert (await http_runner(trusting, url).run()).status == "passing"
+            await trusting.aclose()
 
 
 async def test_clients_are_shared(clients: HttpClients) -> None:

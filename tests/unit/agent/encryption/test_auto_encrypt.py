@@ -13,6 +13,7 @@ import pytest
 
 from registry.agent.encryption import applicant, issuer
 from registry.certificates import new_key, public_key
+from registry.config.tls import server_context
 from registry.errors import PermissionDenied, Rejected, Unreachable
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.server.rpc.calls import CertificateCall, FactsCall, PeersCall, with_token
@@ -20,7 +21,7 @@ from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from support.authorities import ENCRYPT, VERIFY, FileAuthority
-from support.secure_agents import connected, member, security_of, until
+from support.secure_agents import config_of, connected, member, security_of, until
 
 ISSUING = VERIFY | {"auto_encrypt": {"allow_tls": True}}
 
@@ -62,6 +63,42 @@ async def test_a_client_agent_gets_uses_and_renews_its_certificate(
         first, texts = await shown("web.example"), set[str]()
         await until(lambda: texts.add(file.read_text()) or len(texts) > 2)
         assert await shown("10.1.2.3") != first
+
+
+async def test_https_keeps_its_own_certificate_and_checks_show_the_issued_one(
+    authority: FileAuthority, tmp_path: Path
+) -> None:
+    public = FileAuthority(tmp_path / "public")
+    ports = dict(zip((*PORT_NAMES, "https"), free_ports(6), strict=True))
+    keys = {
+        "tls": {"internal_rpc": {"ca_file": str(authority.file)}, "https": public.issue()},
+        "auto_encrypt": {"tls": True},
+        "enable_agent_tls_for_checks": True,
+        "ports": ports,
+    }
+    async with (
+        agent_in_process(config=authority.issue() | ISSUING) as server,
+        member(tmp_path / "web", keys, server) as client,
+    ):
+        assert (await client.http.put("/v1/kv/a", content=b"1")).text == "true"
+        trust = ssl.create_default_context(cafile=public.file)
+        _, writer = await asyncio.open_connection("127.0.0.1", ports["https"], ssl=trust)
+        writer.transport.abort()
+
+        callers: list[Any] = []
+
+        def note(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            callers.append(writer.get_extra_info("peercert")["subject"])
+            writer.close()
+
+        issuing = {"ca_file": str(tmp_path / "web/auto_encrypt/ca.pem"), "verify_incoming": True}
+        context = server_context(config_of(authority.issue() | issuing))
+        async with await asyncio.start_server(note, "127.0.0.1", ssl=context) as target:
+            address = f"127.0.0.1:{target.sockets[0].getsockname()[1]}"
+            check = {"Name": "a", "TCP": address, "TCPUseTLS": True, "Interval": "1s"}
+            await client.http.put("/v1/agent/check/register", json=check)
+            await until(lambda: callers)
+        assert callers[0] == ((("commonName", "agent web"),),)
 
 
 async def test_an_applicant_needs_node_write_and_can_do_nothing_else(

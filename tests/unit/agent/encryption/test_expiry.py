@@ -158,3 +158,11 @@ async def test_an_expired_certificate_is_named_at_the_start_and_in_errors(
             assert not answer["OK"]
             assert answer["Reasons"][0].startswith(f"The certificate of {expired} has expired on ")
         assert f"The certificate of {expired} has expired on " in caplog.text
+
+
+def test_the_listener_whose_certificate_ends_first_counts(tmp_path: Path) -> None:
+    https = FileAuthority(tmp_path / "https", days=90).issue(minutes=3 * DAY_MINUTES)
+    rpc = FileAuthority(tmp_path / "rpc", days=50).issue(minutes=40 * DAY_MINUTES)
+    keys = {"tls": {"https": https, "internal_rpc": rpc}}
+    assert days_left(keys | {"ports": {"https": 8501}}) == {"own": 3, "ca": 50}
+    assert days_left(keys) == {"own": 40, "ca": 50}
