@@ -217,7 +217,9 @@ class AgentNode:
     async def _agent(self, role: AgentRole) -> AsyncIterator[Reloader]:
         """Run all parts around the role. They stop when the context ends."""
         config, loaded, backend = self.config, self._startup.loaded, role.backend
-        local = LocalState(config, self.plugins.check_type, backend, self.data_dir)
+        local = LocalState(
+            config, self.plugins.check_type, backend, self.data_dir, tokens=self.tokens
+        )
         own = OwnBackend(backend, self.tokens) if config.acl.enabled else backend
         orders = Orders(local, own, files=lambda: reloader.loaded.service_files)
         sync = AntiEntropy(

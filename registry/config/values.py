@@ -50,6 +50,8 @@ class Tokens(Struct, frozen=True):
     ] = ""
     default: Annotated[str, RELOADS, old("acl_token"), flat("ACLToken")] = ""
     agent: Annotated[str, RELOADS, old("acl_agent_token"), flat("ACLAgentToken")] = ""
+    dns: Annotated[str, RELOADS] = ""
+    config_file_service_registration: Annotated[str, RELOADS] = ""
 
 
 class Acl(Struct, frozen=True):

@@ -178,7 +178,7 @@ class Answerer:
         if isinstance(step, Choose):
             return await self._apply_filters(step)
         is_local = step.datacenter in ("", rules.datacenter)
-        here = self.agent.acting_as(self.agent.tokens.default)
+        here = self.agent.acting_as(self.agent.tokens.dns)
         agent = here if is_local else here.elsewhere(step.datacenter)
         if agent is None:
             raise NoPath

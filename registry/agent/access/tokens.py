@@ -17,7 +17,14 @@ from registry.tasks import wait_despite_cancellation
 
 logger = logging.getLogger("registry.agent")
 
-KINDS: Final = ("default", "agent", "agent_recovery", "replication")
+KINDS: Final = (
+    "default",
+    "agent",
+    "agent_recovery",
+    "replication",
+    "dns",
+    "config_file_service_registration",
+)
 #: Former names, in requests and in the file.
 OLD_KINDS: Final = {
     "agent_master": "agent_recovery",
@@ -39,13 +46,17 @@ class AgentTokens:
     the configuration changes that token. Raises `StorageError` if the file is unreadable.
     """
 
-    #: For requests without a token, and for DNS.
+    #: For requests without a token.
     default: str
     #: For the agent's own reads and writes. It is the default token if none is set.
     agent: str
     #: Opens the agent's own endpoints without any server.
     agent_recovery: str
     replication: str
+    #: For DNS only. It is the default token if none is set.
+    dns: str
+    #: For services and checks from files that have no token of their own.
+    config_file_service_registration: str
 
     def __init__(self, acl: Acl | None = None, data_dir: Path | None = None) -> None:
         self._acl = acl = acl or Acl()
@@ -89,6 +100,7 @@ class AgentTokens:
                 logger.warning("a token set over HTTP replaces the configured one: kind=%s", kind)
             setattr(self, kind, token)
         self.agent = self.agent or self.default
+        self.dns = self.dns or self.default
         for listener in self.listeners:
             listener()
 

@@ -405,7 +405,7 @@ class AntiEntropy:
         if service is not None:
             service_id = service.definition.id
             with self._unless_denied("service", service_id):
-                await self._write_checks(command, service.definition.token)
+                await self._write_checks(command, self._local.token_of(service))
                 self._denied.discard(("service", service_id))
                 logger.info("Synced service: service=%s", service_id)
             if self._local.unsynced_services.get(service_id) is service:
@@ -423,7 +423,7 @@ class AntiEntropy:
         owner = self._local.services.get(service_id)
         by_token: dict[str | None, list[Check]] = {}
         for check, record in zip(checks, command.checks, strict=True):
-            token = check.definition.token or (owner.definition.token if owner else None)
+            token = self._local.token_of(check) or (owner.definition.token if owner else None)
             by_token.setdefault(token, []).append(record)
         for token, records in by_token.items():
             try:

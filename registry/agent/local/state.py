@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from registry.agent.access.tokens import AgentTokens
 from registry.agent.checks.base import CheckContext
 from registry.agent.checks.scheduler import CheckScheduler, StartQueue, run_check
 from registry.agent.checks.ttl import TtlRunner
@@ -86,6 +87,7 @@ class LocalState:
         backend: lets alias checks read other nodes; None: they cannot.
         data_dir: where registrations are stored; None: they are lost at a restart.
         clock, chance: time and randomness; tests pass their own.
+        tokens: the agent's tokens, of which one registers the definitions from files.
 
     Use: `await start(services, checks)` once, then `await run()` in a task, which runs the checks.
     Services and checks can be registered at any time after `start`.
@@ -102,8 +104,10 @@ class LocalState:
         data_dir: Path | None = None,
         clock: Clock | None = None,
         chance: random.Random | None = None,
+        tokens: AgentTokens | None = None,
     ) -> None:
         self.config = config
+        self._tokens = tokens or AgentTokens()
         self.node_name = config.node_name
         self.http_clients = HttpClients(client_tls(config))
         self.clock = clock or LoopClock()
@@ -238,6 +242,12 @@ class LocalState:
             await self.http_clients.aclose()
             await self._states.flush()
             await self._persistence.aclose()
+
+    def token_of(self, record: LocalService | LocalCheck) -> str:
+        """Return the token that writes a record to the catalog; "" if it has none of its own."""
+        if record.source == FROM_FILE and not record.definition.token:
+            return self._tokens.config_file_service_registration
+        return record.definition.token
 
     def reconfigure(self, config: AgentConfig) -> None:
         """Apply reloaded settings. Running checks keep their old limits."""
@@ -549,7 +559,7 @@ class LocalState:
             self._drop_check(check.check_id)
         service = self.services.pop(service_id)
         self.service_ids.remove(service_id)
-        self.removal_tokens["service", service_id] = token or service.definition.token
+        self.removal_tokens["service", service_id] = token or self.token_of(service)
         self._checks_by_service.pop(service_id, None)
         self.unsynced_services.pop(service_id, None)
         self.removed_services.add(service_id)
@@ -562,7 +572,7 @@ class LocalState:
         self._scheduler.stop(check_id)
         self._states.note(check_id)
         self.unsynced_checks.pop(check_id, None)
-        self.removal_tokens["check", check_id] = token or check.definition.token
+        self.removal_tokens["check", check_id] = token or self.token_of(check)
         self.removed_checks[check_id] = check.service_id
         self._changed("checks", check.service_id)
 

@@ -22,8 +22,11 @@ MERGE_FLAGS = {
 AGENT_TOKENS = {
     "default": "default",
     "agent": "agent",
+    "recovery": "agent_recovery",
     "master": "agent_master",
     "replication": "replication",
+    "dns": "dns",
+    "config_file_service_registration": "config_file_service_registration",
 }
 
 
@@ -133,7 +136,8 @@ def delete(call: Invocation) -> None:
 
 @command("acl set-agent-token [options] TYPE TOKEN")
 def set_agent_token(call: Invocation) -> None:
-    """Gives a token to a running agent. TYPE is default, agent, master or replication.
+    """Gives a token to a running agent. TYPE is default, agent, recovery (formerly master),
+    replication, dns or config_file_service_registration.
     TOKEN is the secret, @FILE, or - for standard input.
     """
     call.validate_argument_count(2)

@@ -162,6 +162,10 @@ SHOWN_BY = {
         for path, key in KEYS.items()
         if path.startswith("tls.") and key.use == "core" and not key.members
     ),
+    "unit/agent/access/test_tokens.py::test_the_dns_token_serves_only_dns": "acl.tokens.dns",
+    "unit/agent/access/test_tokens.py::test_files_without_a_token_use_the_registration_token": (
+        "acl.tokens.config_file_service_registration"
+    ),
     "unit/agent/access/test_tokens.py::test_the_initial_management_token": (
         "acl.tokens.initial_management"
     ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import uuid
 from pathlib import Path
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from registry.agent.access.tokens import FILE_NAME, AgentTokens
 from registry.agent.local import anti_entropy
+from registry.cli.main import main
 from registry.config.values import Acl, Tokens
 from registry.errors import StorageError
 from registry.testing.in_process import agent_in_process
@@ -69,6 +71,89 @@ async def test_dns_and_watches_use_the_default_token(tmp_path: Path) -> None:
         agent.running.write_config("token.json", {"acl_token": token})
         await eventually(lambda: "web" in default.read_text())
         assert (await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer
+
+
+async def test_the_dns_token_serves_only_dns() -> None:
+    async with closed_agent(tokens={"agent": ROOT, "dns": ROOT}, service={"name": "web"}) as agent:
+
+        async def is_found() -> bool:
+            question = dns.message.make_query("web.service.consul.", "A")
+            port = agent.running.node.config.ports.dns
+            return bool((await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer)
+
+        await eventually(is_found)
+        assert (await agent.ask("", "GET /v1/catalog/services")).json() == {}
+        await agent.root("PUT /v1/agent/token/default", {"Token": ROOT})
+        await agent.root("PUT /v1/agent/token/dns", {"Token": await agent.grant("key:a:read")})
+        assert not await is_found()
+        await agent.root("PUT /v1/agent/token/dns", {"Token": ""})
+        assert await is_found()
+
+
+async def test_files_without_a_token_use_the_registration_token(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    kind = "config_file_service_registration"
+    async with closed_agent(tokens={"agent": "unknown"}) as agent:
+        rules = ("service:web:write", "service:own:write", "service:api:write")
+        token = await agent.grant(*rules, "node:test-node:write")
+        blind = await agent.grant("key:a:read")
+        services = [{"name": "web", "check": {"ttl": "1h"}}, {"name": "own", "token": blind}]
+        checks = [{"id": "disk", "ttl": "1h"}, {"id": "more", "service_id": "web", "ttl": "1h"}]
+        agent.running.write_config("token.json", {"acl": {"tokens": {kind: token}}})
+        agent.running.write_config("web.json", {"services": services, "checks": checks})
+        await agent.until("/v1/health/node/test-node", lambda found: len(found) == 4)
+        await agent.root("PUT /v1/agent/check/pass/service:web")
+        await agent.root("PUT /v1/agent/check/pass/disk")
+        await agent.until("/v1/health/state/passing", lambda found: len(found) == 3)
+        await eventually(lambda: "sync blocked by ACLs: service=own" in caplog.text)
+
+        # Neither a request nor the service that it has registered gets the token.
+        assert await agent.status("", REGISTER, {"Name": "api"}) == 403
+        default = await agent.grant("service:api:write")
+        await agent.root("PUT /v1/agent/token/default", {"Token": default})
+        await agent.ask("", REGISTER, {"Name": "api"})
+        await agent.change(default, "key:a:read")
+        await agent.root("PUT /v1/catalog/deregister", {"Node": "test-node", "ServiceID": "api"})
+        await agent.root(f"PUT /v1/agent/token/{kind}", {"Token": token})  # starts a full sync
+        await eventually(lambda: "sync blocked by ACLs: service=api" in caplog.text)
+
+        agent.running.write_config("web.json", {})
+        await agent.until("/v1/health/node/test-node", lambda found: len(found) == 1)
+        assert list(await agent.root("GET /v1/catalog/services")) == ["consul"]
+        assert token not in caplog.text
+
+
+async def test_each_kind_is_stored_and_the_former_name_is_read(tmp_path: Path) -> None:
+    acl = Acl(enabled=True, enable_token_persistence=True)
+    (tmp_path / FILE_NAME).write_text('{"agent_master": "agent_recovery"}')
+    kinds = ["agent_recovery", "dns", "config_file_service_registration"]
+    for kind in kinds[1:]:
+        await AgentTokens(acl, tmp_path).set(kind, kind)
+    assert [getattr(AgentTokens(acl, tmp_path), kind) for kind in kinds] == kinds
+
+
+async def test_the_command_sets_each_kind() -> None:
+    async with closed_agent() as agent:
+        flags = [f"-http-addr=127.0.0.1:{agent.running.node.config.ports.http}", f"-token={ROOT}"]
+        for kind in ("recovery", "dns", "config_file_service_registration"):
+            line = ["acl", "set-agent-token", *flags, kind, f"secret-{kind}"]
+            assert await asyncio.to_thread(main, line) == 0
+        tokens = agent.running.node.tokens
+        assert (tokens.agent_recovery, tokens.dns) == ("secret-recovery", "secret-dns")
+        assert tokens.config_file_service_registration == f"secret-{kind}"
+        shown = await agent.ask("secret-recovery", "GET /v1/agent/self")
+        assert (shown.status_code, "secret-" in shown.text) == (200, False)
+
+
+async def test_the_old_interface_sees_the_configured_management_token() -> None:
+    async with closed_agent() as agent:
+        await agent.root("PUT /v1/acl/token", {"Policies": [{"Name": "global-management"}]})
+        (listed,) = await agent.root("GET /v1/acl/list")
+        assert (listed["ID"], listed["Type"], listed["Rules"]) == (ROOT, "management", "")
+        assert await agent.root(f"GET /v1/acl/info/{ROOT}") == [listed]
+        copy = (await agent.root(f"PUT /v1/acl/clone/{ROOT}"))["ID"]
+        assert await agent.status(copy, "GET /v1/acl/list") == 200
 
 
 async def test_the_node_and_remote_exec_use_the_agent_token() -> None:
