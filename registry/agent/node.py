@@ -42,7 +42,9 @@ from registry.agent.process.startup import AgentStartup
 from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
+from registry.agent.telemetry.reporting import add_collectors, report
 from registry.agent.telemetry.sinks import feed
+from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.watches.runner import Render, Watches
 from registry.errors import RegistryError, StorageError
 from registry.hooks import MetricsSink
@@ -105,6 +107,7 @@ class AgentNode:
         self._front_ends = front_ends
         self._tap = tap
         self._metrics = Metrics.from_config(config)
+        declare_well_known(config, self._metrics)
         plugins.count_in(self._metrics)
         self._stopping = asyncio.Event()
         self._leaving = False
@@ -307,6 +310,7 @@ class AgentNode:
         )
         await local.start(loaded.services, loaded.checks)
         await pools.start()
+        add_collectors(config, pools, self._metrics)
         sync.begin()
         role.use_pools(pools)
         try:
@@ -322,6 +326,7 @@ class AgentNode:
                     await face.start()
                 tasks += [group.create_task(face.run()) for face in faces]
                 tasks.append(group.create_task(metrics_feed.run()))
+                tasks.append(group.create_task(report(config, self._metrics)))
                 if config.auto_encrypt.tls:
                     tasks.append(group.create_task(role.keep_certificate(facade, on_certificate)))
                 if not config.disable_coordinates:

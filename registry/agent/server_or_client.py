@@ -24,6 +24,7 @@ from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.rate_limit import LimitedBackend, RateLimit
 from registry.agent.telemetry.metrics import Metrics
+from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError
 from registry.hooks import ExternalLog
@@ -248,16 +249,16 @@ class ServerRole(AgentRole):
         self._config = config
         self._store = store
         try:
-            self.server = _make_server(config, node_id, data_dir, store, plugins, show_record)
+            self.server = _make_server(
+                config, node_id, data_dir, store, plugins, show_record, metrics
+            )
         except BaseException:
             self._store.close()
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
         self.security = self.server.network.rpc.security
-        self.server.count = metrics.count
-        self.server.count_query = metrics.counter("rpc.query").add
         self.server.network.rpc.count = metrics.count
-        metrics.collectors.append(self._set_gauges)
+        ServerGauges(self.server, metrics)
         self._issuer = None
         if config.auto_encrypt.allow_tls:
             from registry.agent.encryption.issuer import CertificateIssuer  # late: loads slowly
@@ -349,23 +350,6 @@ class ServerRole(AgentRole):
         if self.server.has_others:
             await asyncio.sleep(self._config.performance.leave_drain_time_ns / SECOND)
 
-    def _set_gauges(self, metrics: Metrics) -> None:
-        driver, duties = self.server.driver, self.server.duties
-        metrics.gauge("raft.last_index", driver.last_index)
-        metrics.gauge("raft.applied_index", driver.applied_index)
-        metrics.gauge("rpc.queries_blocking", self.server.reads.blocking)
-        log = self.server.log_status()
-        # Also after the return to Raft, because a gauge keeps its last value.
-        if log.is_on_engine or driver.configuration.segment.number:
-            metrics.gauge("log_engine.in_use", float(log.is_on_engine))
-            metrics.gauge("log_engine.available", float(log.available))
-            metrics.gauge("log_engine.failures", log.failures)
-            metrics.gauge("log_engine.epoch", log.epoch)
-        if driver.is_leader:  # followers would report stale values
-            report = duties.autopilot.report()
-            metrics.gauge("autopilot.healthy", float(report.healthy))
-            metrics.gauge("autopilot.failure_tolerance", report.failure_tolerance)
-
     async def _drain_clients(self, reason: str) -> None:
         self.server.network.rpc.announce_end(reason)
         await self.server.network.rpc.drain()
@@ -393,6 +377,7 @@ def _make_server(
     store: Store,
     plugins: Plugins,
     show_record: RowView,
+    metrics: Metrics,
 ) -> Server:
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
@@ -421,6 +406,7 @@ def _make_server(
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
         open_log=engines.open_log,
+        recorder=metrics,
     )
     driver.on_configuration = engines.report_mismatch
     node = node_registration(config, node_id)
@@ -455,6 +441,7 @@ def _make_server(
         validators=plugins.kv_validators(),
         show=show_record,
         gate=_gate(config, machine),
+        recorder=metrics,
     )
     if server.gate is not None:
         from registry.server.login.logins import Logins

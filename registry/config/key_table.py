@@ -23,7 +23,7 @@ from msgspec import Struct, field
 from msgspec.structs import FieldInfo, fields
 
 from registry.config.key_verdicts import ROWS
-from registry.config.merging import named_section
+from registry.config.merging import key_name, named_section
 from registry.config.values import OLD_TLS_NAMES, AgentConfig
 from registry.values.bounds import Unsigned
 
@@ -84,7 +84,7 @@ def _derived(section: type[Struct], above: str = "", use: str = "core") -> Itera
         hint, *marks = _unpacked(each.type)
         attribute = above + each.name
         stated: Any = {"use": use} | dict(mark for mark in marks if isinstance(mark, tuple))
-        key = Key(attribute.removesuffix("_ns"), kind_of(each), attribute=attribute, **stated)
+        key = Key(key_name(attribute), kind_of(each), attribute=attribute, **stated)
         if key.use != "none":
             yield key
         if key.path in OLD_TLS_NAMES:

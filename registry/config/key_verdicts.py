@@ -32,6 +32,8 @@ no effect without acl.enabled: access control is off, so nothing is denied; set 
     acl
 no effect without acl.enabled: only access control has a primary datacenter
     primary_datacenter
+no effect without telemetry.dogstatsd_addr: only DogStatsD has tags
+    telemetry.dogstatsd_tags
 no effect without audit.enabled: audit.enabled is not true
     audit
 no effect without auto_encrypt.tls: auto_encrypt.tls is not true
@@ -195,7 +197,7 @@ no effect: all rules of access control always apply
     acl_enforce_version_8  bool  true
 no effect: the agent does not reap orphaned processes; in a container, use `docker run --init`
     reap  bool
-no effect: metrics are not sent there; let Prometheus fetch them, or a plugin send them
+no effect: metrics are not sent there; use Prometheus, statsd or a plugin
     telemetry.circonus_api_app  string
     telemetry.circonus_api_token  string
     telemetry.circonus_api_url  string
@@ -209,12 +211,10 @@ no effect: metrics are not sent there; let Prometheus fetch them, or a plugin se
     telemetry.circonus_check_tags  string
     telemetry.circonus_submission_interval  duration
     telemetry.circonus_submission_url  string
-    telemetry.dogstatsd_addr  string
-    telemetry.dogstatsd_tags  strings
-    telemetry.statsd_address  string
-    telemetry.statsite_address  string
-no effect: each metric has only one name
-    telemetry.disable_compat_1.9  bool  true
+no effect: no metric has a namespace or a partition
+    telemetry.disable_per_tenancy_usage_metrics  bool
+no effect: an absent receiver of metrics is always tried again
+    telemetry.retry_failed_connection  bool  true
 
 no effect: constants of the program cannot be changed
     ae_interval  duration

@@ -48,6 +48,11 @@ def nested(path: str, value: Any) -> dict[str, Any]:
     return {name: nested(below, value) if below else value}
 
 
+def key_name(field: str) -> str:
+    """Return the name or path in files of a field. Only `disable_compat_1.9` has a dot."""
+    return field.removesuffix("_ns").replace("_1_9", "_1.9")
+
+
 def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
     """Return `base` with its fields replaced by the members of `values`.
 
@@ -56,13 +61,13 @@ def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
     """
     changes: dict[str, Any] = {}
     for field in base.__struct_fields__:
-        name = field.removesuffix("_ns")
+        name = key_name(field)
         if name not in values:
             continue
         if section := named_section(type(base).__annotations__.get(field)):
             changes[field] = {key: overlaid(section(), item) for key, item in values[name].items()}
         else:
-            changes[field] = _typed(getattr(base, field), values[name], field != name)
+            changes[field] = _typed(getattr(base, field), values[name], field.endswith("_ns"))
     return msgspec.structs.replace(base, **changes)
 
 

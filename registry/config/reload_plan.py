@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig
-from registry.config.merging import StructT, flattened
+from registry.config.merging import StructT, flattened, key_name
 from registry.config.settling import OWN_ADDRESSES
 from registry.config.values import AgentConfig
 from registry.urls import with_shown_urls
@@ -140,7 +140,7 @@ def _is_under(path: str, tops: Sequence[str]) -> bool:
 
 def _path_in_file(path: str) -> str:
     """Return the path as in files, where durations have no `_ns`."""
-    return ".".join(name.removesuffix("_ns") for name in path.split("."))
+    return ".".join(key_name(name) for name in path.split("."))
 
 
 def _shown(leaves: Mapping[str, Any], path: str) -> str:

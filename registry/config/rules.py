@@ -28,6 +28,7 @@ from registry.config.encryption import (
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
 from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
+from registry.config.telemetry import telemetry_warnings
 from registry.config.tls import LISTENERS, tls_warnings, validate_files, version_errors
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
@@ -436,6 +437,4 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
     if config.acl.observes:
         yield 'acl.mode = "observe": rules are NOT enforced; each client can read and change data'
     yield from dns_warnings("node name", config.node_name)
-    for rule in config.telemetry.prefix_filter:
-        if rule[:1] not in ("+", "-"):
-            yield f"telemetry.prefix_filter: {rule!r} is ignored: a rule must begin with + or -"
+    yield from telemetry_warnings(config)

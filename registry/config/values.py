@@ -237,9 +237,11 @@ class SecretsConfig(Struct, frozen=True):
 
 
 class Telemetry(Struct, frozen=True):
+    disable_compat_1_9: bool = False
     disable_hostname: bool = False
     dogstatsd_addr: str = ""
     dogstatsd_tags: tuple[str, ...] = ()
+    enable_host_metrics: bool = False
     filter_default: bool = True
     prefix_filter: Annotated[tuple[str, ...], RELOADS] = ()
     metrics_prefix: str = "consul"
@@ -259,6 +261,15 @@ class Telemetry(Struct, frozen=True):
     circonus_check_tags: str = ""
     circonus_submission_interval_ns: int = 10 * SECOND
     circonus_submission_url: str = ""
+
+    @property
+    def pushes(self) -> bool:
+        """Whether the agent sends its metrics to a statsd server of any kind."""
+        return bool(self.statsd_address or self.statsite_address or self.dogstatsd_addr)
+
+    @property
+    def exports(self) -> bool:
+        return self.pushes or self.prometheus_retention_time_ns > 0
 
 
 class ListenerTls(Struct, frozen=True):

@@ -24,7 +24,7 @@ _MODULES = [
 #: memory and time at the start. The starts of their paths -> the starts of their modules' names.
 LATE: dict[tuple[str, ...], tuple[str, ...]] = {
     ("/v1/acl/", "/v1/internal/acl/"): ("acl.",),
-    ("/v1/agent/",): ("endpoints.agent_info",),
+    ("/v1/agent/", "/metrics"): ("endpoints.agent_info", "endpoints.metrics"),
     ("/v1/config",): ("endpoints.config_entries",),
     ("/v1/coordinate/",): ("endpoints.coordinate",),
     ("/v1/event/",): ("endpoints.event",),

@@ -13,7 +13,6 @@ import logging
 import re
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from functools import cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -43,6 +42,7 @@ from registry.http.kept.repeated_writes import RepeatedWrite, RepeatedWrites
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
+from registry.http.request_metrics import RequestMetrics
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
 from registry.http.subjects import Subject, Subjects
 from registry.http.targets import resolve
@@ -69,9 +69,6 @@ _NEW_NAMES = (KEY_PATTERN, "/v1/event/fire/", "/v1/agent/join/")
 _INDEXED_DENIALS = tuple(
     f"/v1/{name}" for name in ("acl", "catalog", "coordinate", "health", "query", "session")
 )
-
-#: Methods with a metric of their own. The parser knows dozens more.
-_TIMED_METHODS = frozenset(("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH"))
 
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
 
@@ -147,7 +144,7 @@ class RequestPipeline:
         self._error_quota = ErrorQuota(logger)
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
-        self._timer = cache(lambda *route: self.agent.metrics.timer(_metric_name(*route)).add)
+        self._timer = RequestMetrics(agent).timer
         self.install(router, middleware)
         self.configure(agent)
         agent.tokens.listeners.append(self._renew_kept)
@@ -341,8 +338,7 @@ class RequestPipeline:
         except Exception as problem:  # every error gets a response
             response = self._error_response(request, incoming.raw_path, incoming.query, problem)
         took_ns = time.perf_counter_ns() - started
-        method = request.method if request.method in _TIMED_METHODS else "OTHER"
-        self._timer(method, request.pattern)(took_ns / 1_000_000)
+        self._timer(request.method, request.pattern, response.status)(took_ns / 1_000_000)
         if logger.isEnabledFor(logging.DEBUG):
             described = _described(request, incoming.raw_path, incoming.query)
             logger.debug("Request finished: %s latency=%s", described, format_duration(took_ns))
@@ -408,12 +404,6 @@ def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
         return token
     scheme, _, token = headers.get("authorization", "").partition(" ")
     return token.strip() if scheme.lower() == "bearer" else ""
-
-
-def _metric_name(method: str, pattern: str) -> str:
-    """Return a name such as `http.GET.v1.kv._`. An underscore replaces the argument."""
-    parts = [part or "_" for part in pattern[1:].split("/")]
-    return ".".join(["http", method, *parts])
 
 
 def _described(request: ApiRequest, path: bytes, query: bytes) -> str:

@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from registry.membership.addresses import Address
 from registry.membership.merge_rules import MergeRules
@@ -14,21 +14,9 @@ from registry.membership.serf.config import SerfConfig
 from registry.membership.serf.filters import PatternCompiler
 from registry.membership.swim.config import SwimConfig
 from registry.values.members import Member
+from registry.values.recorder import NullRecorder, Recorder
 
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
-
-
-class PoolMeter(Protocol):
-    """Receives measurements. `registry.agent.telemetry.metrics.Metrics` is one."""
-
-    def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
-
-
-class SilentMeter:
-    """Ignores all measurements."""
-
-    def count(self, name: str, amount: float = 1, **labels: str) -> None:
-        """Do nothing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,7 +42,7 @@ class PoolSettings:
     snapshot_file: Path | None = None
     #: Packets, streams and members from other networks are ignored. None allows all networks.
     allowed_networks: tuple[Network, ...] | None = None
-    meter: PoolMeter = field(default_factory=SilentMeter)
+    meter: Recorder = field(default_factory=NullRecorder)
     label: str = "lan"
 
     def allows(self, host: str) -> bool:

@@ -189,6 +189,13 @@ async def change_keys(server: Server, call: calls.KeysCall) -> list[PoolKeys]:
     return [] if server.on_keys is None else await server.on_keys(call)
 
 
+async def cluster_health(server: Server, call: calls.HealthCall) -> calls.ClusterHealth:
+    if not server.driver.is_leader:
+        raise NotLeader(server.driver.leader_id)
+    report = server.duties.autopilot.report()
+    return calls.ClusterHealth(report.healthy, report.failure_tolerance)
+
+
 async def issue_certificate(server: Server, call: calls.CertificateCall) -> calls.IssuedCertificate:
     if server.on_certificate is None:
         raise Rejected("the leader does not have auto_encrypt.allow_tls")
@@ -204,6 +211,7 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     calls.SealCall: migration_step,
     calls.MovedCall: migration_step,
     calls.AutopilotCall: autopilot_health,
+    calls.HealthCall: cluster_health,
     calls.ReadinessCall: readiness.own_readiness,
     calls.AclBootstrapCall: bootstrap_acl,
     calls.AclReplicationCall: acl_replication,

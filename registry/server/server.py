@@ -41,6 +41,7 @@ from registry.server.members import (
     servers_of,
     validate_level,
 )
+from registry.server.operations import TIMERS
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
 from registry.server.reconcile import LocalServerFacts
@@ -84,6 +85,7 @@ from registry.state.txn import Txn, TxnOutcome, carries_secret
 from registry.tasks import task_group
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
+from registry.values.recorder import NullRecorder, Recorder
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Gate
@@ -138,8 +140,10 @@ class Server:
         validators: Sequence[KvValidator] = (),
         show: RowView = msgspec.to_builtins,
         gate: Gate | None = None,
+        recorder: Recorder | None = None,
     ) -> None:
         """`network` is the network whose transport `driver` uses."""
+        recorder = recorder or NullRecorder()
         self.settings = settings
         self.machine = machine
         self.driver = driver
@@ -188,15 +192,14 @@ class Server:
             facts.datacenter,
             facts.node_name,
             hold_s,
-            lambda name: self.count(name),
+            recorder.count,
             network.settings.pool,
         )
-        #: Called with the name of a counter to increment.
-        self.count: Callable[[str], None] = lambda name: None
+        self._timers = {kind: recorder.timer(name).add for kind, name in TIMERS.items()}
         #: Called with the cause when consensus or the store has failed: the process must end.
         self.on_failure: Callable[[Exception], None] = lambda cause: None
-        #: Called for each read; separate from `count`, because reads are very frequent.
-        self.count_query: Callable[[float], None] = lambda amount: None
+        #: Called for each read.
+        self.count_query = recorder.counter("rpc.query").add
         #: Called with name and payload of a user event that another datacenter has sent here.
         self.on_fire: Callable[[str, bytes], None] = lambda name, payload: None
         #: Called to perform a key operation in all gossip pools of this server.
@@ -349,7 +352,7 @@ class Server:
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
         not all servers know. In both cases nothing was proposed.
         """
-        kind = type(command)
+        kind, began_s = type(command), time.perf_counter()
         if command.has_later_fields() and self.driver.is_leader:
             self._validate_level(LATER_FIELDS_LEVEL)
         if command.origin is not None and command.origin.is_dry_run:
@@ -370,6 +373,8 @@ class Server:
             return self.duties.observe(stamped, applied) if kind in SESSION_COMMANDS else applied
 
         result = await self._proposals.run(len(data), submit)
+        if (timer := self._timers.get(kind)) is not None:
+            timer((time.perf_counter() - began_s) * 1000)
         if type(command) is GiveOrder:
             self.on_order(command.node)
         return result

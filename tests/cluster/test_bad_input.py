@@ -250,7 +250,7 @@ def test_a_maintenance_reason_that_is_not_utf8(agent: AgentProcess) -> None:
 PATH_ARGUMENTS = {"/v1/agent/join/": "127.0.0.1:1"}
 
 #: The first would stop the agent; the second is an endless stream.
-NOT_CALLED = {"/v1/agent/leave", "/v1/agent/monitor"}
+NOT_CALLED = {"/v1/agent/leave", "/v1/agent/monitor", "/v1/agent/metrics/stream"}
 
 ENDPOINTS = {
     endpoint.pattern: endpoint

@@ -42,6 +42,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(240 + REQUESTS / 5)]
 LEFT_OUT = {
     "PUT /v1/agent/leave": "ends the agent",
     "GET /v1/agent/monitor": "has no end",
+    "GET /v1/agent/metrics/stream": "has no end",
     "GET /v1/stream": "has no end",
 }
 

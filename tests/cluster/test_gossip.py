@@ -53,21 +53,19 @@ from registry.membership.swim.wire import (
 from registry.state.regexp import compile_pattern
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
+from registry.values.recorder import NullRecorder
 from support.gossip_profiles import CONSUL_DEV
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
 
 
-class CountingMeter:
+class CountingMeter(NullRecorder):
     def __init__(self) -> None:
         self.counts: dict[str, float] = {}
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         self.counts[name] = self.counts.get(name, 0) + amount
-
-    def gauge(self, name: str, value: float, **labels: str) -> None:
-        self.counts[name] = value
 
 
 @dataclass

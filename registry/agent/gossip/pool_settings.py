@@ -14,15 +14,16 @@ from registry.config.values import AgentConfig, Gossip
 from registry.membership.agent_tags import AgentTags
 from registry.membership.merge_rules import LanRules, wan_merge_error
 from registry.membership.serf.config import SerfConfig
-from registry.membership.settings import Network, PoolMeter, PoolSettings
+from registry.membership.settings import Network, PoolSettings
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.state.base import FEATURE_LEVEL
 from registry.state.regexp import compile_pattern
 from registry.values.durations import MILLISECOND
+from registry.values.recorder import Recorder
 
 
 def lan_settings(
-    config: AgentConfig, node_id: str, data_dir: Path | None, meter: PoolMeter
+    config: AgentConfig, node_id: str, data_dir: Path | None, meter: Recorder
 ) -> PoolSettings:
     """Return settings for the pool of all agents in the datacenter."""
     return PoolSettings(
@@ -44,7 +45,7 @@ def lan_settings(
 
 
 def wan_settings(
-    config: AgentConfig, node_id: str, data_dir: Path | None, meter: PoolMeter
+    config: AgentConfig, node_id: str, data_dir: Path | None, meter: Recorder
 ) -> PoolSettings:
     """Return settings for the pool of the servers in all datacenters."""
     return PoolSettings(

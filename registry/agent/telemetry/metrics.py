@@ -1,23 +1,25 @@
 """Metrics of this agent: gauges, counters and timers, in intervals of 10 seconds.
 
 Intervals are kept for a minute (compatibility.md, section 7). Names are given without a prefix:
-`Metrics` adds `consul.`, and the host name for gauges unless that is disabled. Keep a `Meter` for
-frequent values: after the lookup each value costs only a few additions.
+`Metrics` adds `consul.`. Gauges are stored without the host name, because not every output has it.
+Keep a `Meter` for frequent values: after the lookup each value costs only a few additions.
 """
 
 from __future__ import annotations
 
-import copy
+import asyncio
 import math
+import socket
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from operator import attrgetter
 from typing import Any
 
 from registry.agent.telemetry import runtime as runtime_metrics
+from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.config.values import AgentConfig
 
 INTERVAL_S = 10
@@ -26,7 +28,10 @@ INTERVALS_KEPT = 6
 #: Number of recent values per series that quantiles are computed from.
 RECENT_VALUES = 128
 
-#: Name and labels of one series.
+#: Further series are dropped. An agent has a few hundred, but other agents choose some labels.
+SERIES_MAX = 8192
+
+#: Name and labels of one series. The order of the labels matters to statsd.
 Series = tuple[str, tuple[tuple[str, str], ...]]
 
 
@@ -87,20 +92,22 @@ class Interval:
     """All values of one interval."""
 
     start_s: int
-    gauges: dict[Series, float] = field(default_factory=dict)
     counters: _Table = field(default_factory=dict)
     samples: _Table = field(default_factory=dict)
 
 
 class Meter:
-    """A handle for one series; looks the series up once per interval."""
+    """A handle for one series; looks the series up once per interval.
 
-    __slots__ = ("_aggregate", "_metrics", "_series", "_start_s", "_table")
+    The series in `names` share their values, so a second name costs nothing.
+    """
+
+    __slots__ = ("_aggregate", "_metrics", "_start_s", "_table", "names")
 
     def __init__(
         self, metrics: Metrics, series: Series, table: Callable[[Interval], _Table]
     ) -> None:
-        self._metrics, self._series, self._table = metrics, series, table
+        self._metrics, self.names, self._table = metrics, [series], table
         self._start_s = math.inf  # of the interval that `_aggregate` belongs to
         self._aggregate = Aggregate()
 
@@ -108,9 +115,9 @@ class Meter:
         if not self._start_s <= self._metrics.clock() < self._start_s + INTERVAL_S:
             interval = self._metrics.current()
             self._start_s = float(interval.start_s)
-            wanted = self._metrics.is_wanted(self._series[0])
-            table = self._table(interval) if wanted else {}
-            self._aggregate = table.setdefault(self._series, Aggregate())
+            table, self._aggregate = self._table(interval), Aggregate()
+            for series in filter(self._metrics.keeps, self.names):
+                self._aggregate = table.setdefault(series, self._aggregate)
         self._aggregate.add(value)
 
 
@@ -129,116 +136,169 @@ class Metrics:
         filter_default: bool = True,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._prefix, self._host, self.clock = prefix, host, clock
+        self._prefix, self._host, self.clock = f"{prefix}." if prefix else "", host, clock
         self.set_filters(filters, filter_default)
-        self._intervals: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
+        #: The last intervals, oldest first.
+        self.intervals: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
         self._next_s = 0.0
         #: Called before metrics are read, to set gauges that are only computed then.
         self.collectors: list[Callable[[Metrics], None]] = [_runtime_gauges]
+        #: The same for gauges that need a thread or another server. See `refresh`.
+        self.slow_collectors: list[SlowCollector] = []
         self._gauges: dict[Series, float] = {}
         self._counted: _Table = {}
         self._sampled: _Table = {}
 
     @classmethod
     def from_config(cls, config: AgentConfig) -> Metrics:
+        """As in Consul, gauges have the host name only if the configuration exports metrics."""
         telemetry = config.telemetry
+        has_host = telemetry.exports and not telemetry.disable_hostname
         return cls(
             prefix=telemetry.metrics_prefix,
-            host="" if telemetry.disable_hostname else config.node_name,
+            host=socket.gethostname() if has_host else "",
             filters=telemetry.prefix_filter,
             filter_default=telemetry.filter_default,
         )
+
+    # Filters
 
     def set_filters(self, filters: tuple[str, ...], default: bool) -> None:
         """Set the filters: `+prefix` keeps series, `-prefix` drops them, `default` applies to the
         others."""
         self._default = default
-        self._allowed = tuple(text[1:] for text in filters if text.startswith("+"))
-        self._dropped = tuple(text[1:] for text in filters if text.startswith("-"))
+        self._rules = [(text[1:], text[0] == "-") for text in filters if text[:1] in ("+", "-")]
+        self._verdicts: dict[Series, bool] = {}
 
-    def is_wanted(self, name: str) -> bool:
-        """Return whether a series with this full name is kept; the longest matching filter wins."""
-        allowed = max((len(item) for item in self._allowed if name.startswith(item)), default=-1)
-        dropped = max((len(item) for item in self._dropped if name.startswith(item)), default=-1)
-        return self._default if allowed == dropped else allowed > dropped
+    def keeps(self, series: Series) -> bool:
+        """Return whether a series is kept. The longest matching filter wins, then the `-`.
+
+        A filter may name a gauge with or without the host.
+        """
+        if (verdict := self._verdicts.get(series)) is not None:
+            return verdict
+        if len(self._verdicts) >= SERIES_MAX:
+            return False
+        plain, long = series[0], self.with_host(series[0])
+        extra = len(long) - len(plain)
+        matches = [
+            (len(start) + extra * plain.startswith(start), drops)
+            for start, drops in self._rules
+            if plain.startswith(start) or long.startswith(start)
+        ]
+        verdict = self._verdicts[series] = not max(matches)[1] if matches else self._default
+        return verdict
+
+    def with_host(self, name: str) -> str:
+        """Return the full name of a gauge with the host name after the prefix, if there is one."""
+        if not self._host:
+            return name
+        return f"{self._prefix}{self._host}.{name.removeprefix(self._prefix)}"
+
+    # Intervals
 
     def current(self) -> Interval:
         """Return the current interval; starts a new one if needed."""
         now = self.clock()
         if now >= self._next_s or now < self._next_s - 2 * INTERVAL_S:
             self._open(int(now) // INTERVAL_S * INTERVAL_S)
-        return self._intervals[-1]
+        return self.intervals[-1]
 
     def _open(self, start_s: int) -> None:
-        if self._intervals:
+        if self.intervals:
             # Add the closed interval to the totals since the start, which Prometheus reads.
-            self._merge(self._intervals[-1].counters, self._counted)
-            self._merge(self._intervals[-1].samples, self._sampled)
-        self._intervals.append(Interval(start_s))
+            self._merge(self.intervals[-1].counters, self._counted)
+            self._merge(self.intervals[-1].samples, self._sampled)
+        self.intervals.append(Interval(start_s))
         self._next_s = start_s + INTERVAL_S
 
     def _merge(self, table: _Table, totals: _Table) -> None:
         for series, aggregate in table.items():
-            totals.setdefault(series, Aggregate()).merge(aggregate)
+            if self.keeps(series):
+                _aggregate_of(totals, series).merge(aggregate)
+
+    # Recording
+
+    def declare(self, counters: Iterable[str], timers: Iterable[str] = (), **labels: str) -> None:
+        """Show these series to Prometheus from now on, so that it sees their first increase."""
+        for names, totals in ((counters, self._counted), (timers, self._sampled)):
+            for name in names:
+                _aggregate_of(totals, self.series(name, **labels))
+
+    def gauge(self, name: str, value: float, **labels: str) -> None:
+        """Set a gauge. NaN means that it is unknown now; only Prometheus shows that."""
+        if self.keeps(series := self.series(name, **labels)):
+            self._gauges[series] = value
+
+    def count(self, name: str, amount: float = 1, **labels: str) -> None:
+        if self.keeps(series := self.series(name, **labels)):
+            _aggregate_of(self.current().counters, series).add(amount)
+
+    def sample(self, name: str, value: float, **labels: str) -> None:
+        if self.keeps(series := self.series(name, **labels)):
+            _aggregate_of(self.current().samples, series).add(value)
+
+    def timer(self, name: str, **labels: str) -> Meter:
+        """Return a handle for one series of milliseconds; keep it for frequent use."""
+        return Meter(self, self.series(name, **labels), attrgetter("samples"))
+
+    def counter(self, name: str, **labels: str) -> Meter:
+        """Return a handle for one counter; keep it for frequent use."""
+        return Meter(self, self.series(name, **labels), attrgetter("counters"))
+
+    def series(self, name: str, **labels: str) -> Series:
+        return self._prefix + name, tuple(labels.items())
+
+    # Reading
+
+    async def refresh(self) -> None:
+        """Let the slow collectors update their gauges. Waits a second at most."""
+        await asyncio.gather(*(collector.refresh() for collector in self.slow_collectors))
+
+    def gauges(self) -> dict[Series, float]:
+        """Call the collectors, and return all gauges without the host name."""
+        for collector in self.collectors:
+            collector(self)
+        return {series: value for series, value in self._gauges.items() if self.keeps(series)}
 
     def cumulative(self) -> tuple[dict[Series, float], _Table, _Table]:
-        """Return the latest gauges, and counters and samples since the start.
+        """Return the gauges, and counters and samples since the start.
 
         The recent values are those of the current interval and the one before it.
         """
         current = self.current()
-        counters, samples = copy.deepcopy(self._counted), copy.deepcopy(self._sampled)
-        self._merge(current.counters, counters)
-        self._merge(current.samples, samples)
-        for interval in self._intervals:
+        counters: _Table = {}
+        samples: _Table = {}
+        for table in (self._counted, current.counters):
+            self._merge(table, counters)
+        for table in (self._sampled, current.samples):
+            self._merge(table, samples)
+        for interval in self.intervals:
             if interval.start_s >= current.start_s - INTERVAL_S:
-                for series, aggregate in interval.samples.items():
-                    samples[series].recent.extend(aggregate.recent)
-        return dict(self._gauges), counters, samples
-
-    def gauge(self, name: str, value: float, **labels: str) -> None:
-        host = f"{self._host}." if self._host else ""
-        series = self._series(host + name, labels)
-        if self.is_wanted(series[0]):
-            self.current().gauges[series] = value
-            self._gauges[series] = value
-
-    def count(self, name: str, amount: float = 1, **labels: str) -> None:
-        series = self._series(name, labels)
-        if self.is_wanted(series[0]):
-            self.current().counters.setdefault(series, Aggregate()).add(amount)
-
-    def timer(self, name: str, **labels: str) -> Meter:
-        """Return a handle for one series of milliseconds; keep it for frequent use."""
-        return Meter(self, self._series(name, labels), attrgetter("samples"))
-
-    def counter(self, name: str, **labels: str) -> Meter:
-        """Return a handle for one counter; keep it for frequent use."""
-        return Meter(self, self._series(name, labels), attrgetter("counters"))
-
-    def _series(self, name: str, labels: dict[str, str]) -> Series:
-        return f"{self._prefix}.{name}" if self._prefix else name, tuple(sorted(labels.items()))
-
-    def collect(self) -> None:
-        """Update the gauges that are only computed when metrics are read."""
-        for collector in self.collectors:
-            collector(self)
+                for series in interval.samples.keys() & samples.keys():
+                    samples[series].recent.extend(interval.samples[series].recent)
+        return self.gauges(), counters, samples
 
     def summary(self) -> dict[str, Any]:
         """Return the body of `/v1/agent/metrics`: the last closed interval, else the open one."""
-        self.collect()
         current = self.current()
-        interval = self._intervals[-2] if len(self._intervals) > 1 else current
+        interval = self.intervals[-2] if len(self.intervals) > 1 else current
         return {
             "Timestamp": _stamp(interval.start_s),
             "Gauges": [
-                {"Name": name, "Value": value, "Labels": dict(labels)}
-                for (name, labels), value in sorted(self._gauges.items())
+                {"Name": self.with_host(name), "Value": value, "Labels": dict(labels)}
+                for (name, labels), value in sorted(self.gauges().items())
+                if not math.isnan(value)
             ],
             "Points": [],
             "Counters": [_row(item) for item in sorted(interval.counters.items())],
             "Samples": [_row(item) for item in sorted(interval.samples.items())],
         }
+
+
+def _aggregate_of(table: _Table, series: Series) -> Aggregate:
+    """Like `setdefault`, but creates an aggregate only if it is missing."""
+    return table.get(series) or table.setdefault(series, Aggregate())
 
 
 def _runtime_gauges(metrics: Metrics) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import TypeVar
 
 from registry.agent.telemetry.metrics import Aggregate, Metrics, Series
@@ -16,7 +17,7 @@ T = TypeVar("T")
 #: Names and values of the labels of one series, in order.
 MetricLabels = tuple[tuple[str, str], ...]
 
-_FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]")
+_FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]|^(?=[0-9])")
 
 
 def render(metrics: Metrics) -> str:
@@ -24,8 +25,9 @@ def render(metrics: Metrics) -> str:
 
     Quantiles cover only the last 10 to 20 seconds; a summary without values in them shows NaN.
     """
-    metrics.collect()
     gauges, counters, samples = metrics.cumulative()
+    # Alerts use the names without the host. Consul has them too, but never updates them.
+    gauges |= {(metrics.with_host(name), labels): value for (name, labels), value in gauges.items()}
     lines: list[str] = []
     for name, rows in _by_name(gauges):
         lines += _head(name, "gauge")
@@ -38,6 +40,15 @@ def render(metrics: Metrics) -> str:
         for labels, row in summaries:
             lines += _summary(name, labels, row)
     return "\n".join(lines) + "\n"
+
+
+def render_process(values: Mapping[str, float]) -> str:
+    """Return the result of `registry.agent.telemetry.host.measure_process` as text."""
+    lines: list[str] = []
+    for name, value in values.items():
+        lines += _head(name, "counter" if name.endswith("_total") else "gauge")
+        lines.append(f"{name} {_number(value)}")
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _head(name: str, kind: str) -> list[str]:
@@ -57,7 +68,7 @@ def _summary(name: str, labels: MetricLabels, row: Aggregate) -> list[str]:
 def _by_name(table: dict[Series, T]) -> list[tuple[str, list[tuple[MetricLabels, T]]]]:
     names: dict[str, list[tuple[MetricLabels, T]]] = {}
     for (name, labels), value in sorted(table.items(), key=lambda item: item[0]):
-        names.setdefault(_FORBIDDEN.sub("_", name), []).append((labels, value))
+        names.setdefault(_FORBIDDEN.sub("_", name), []).append((tuple(sorted(labels)), value))
     return list(names.items())
 
 

@@ -17,6 +17,7 @@ async def feed(metrics: Metrics, sink: MetricsSink) -> None:
     """Deliver the metrics of the last interval, again and again until cancelled."""
     while True:
         await asyncio.sleep(max(sink.interval_s, INTERVAL_S))
+        await metrics.refresh()
         await deliver(metrics, sink)
 
 

@@ -1,6 +1,6 @@
 """`/v1/agent`: information about the agent, and commands to it.
 
-Configuration, host, members, metrics, live log and plugins; join, leave, reload and its tokens.
+Configuration, host, members, live log and plugins; join, leave, reload and its tokens.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from registry.acl.filtering import FilteringRights
 from registry.agent.access.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
 from registry.agent.process.logs import LogTap
-from registry.agent.telemetry.prometheus import CONTENT_TYPE, render
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import ConfigError, NotFound, RegistryError
@@ -72,14 +71,12 @@ _WAN_SEGMENT = Refusal(400, "Cannot provide a segment with wan=true")
 _NO_SERVER = Refusal(500, "Must be a server to join WAN cluster")
 _NO_NODE = Refusal(500, "agent: No node found with name '…'")
 _NO_WAN = Refusal(400, "Only servers are in the WAN pool: send this request to a server")
-_NO_PROMETHEUS = Refusal(415, "Prometheus is not enabled since its retention time is not positive")
 
 _LIST_WAN = QueryFlag("wan", "List the WAN pool, which spans all datacenters.")
 _JOIN_WAN = QueryFlag("wan", "Join the WAN pool, which spans all datacenters.", is_strict=True)
 _SEGMENT = Parameter("segment", "Segments are not supported: `_all` or empty.", one_of("", "_all"))
 _PRUNE = QueryFlag("prune", "Also remove it from the list of members.", is_strict=True)
 _LEAVE_WAN = QueryFlag("wan", "The member is a server of the WAN pool: `NODE.DATACENTER`.")
-_FORMAT = Parameter("format", "`prometheus` for Prometheus's text format.", one_of("prometheus"))
 _LOG_JSON = QueryFlag("logjson", "Send each line as JSON.")
 _LOG_LEVEL = Parameter(
     "loglevel",
@@ -87,8 +84,6 @@ _LOG_LEVEL = Parameter(
     one_of("trace", "debug", "info", "warn", "error"),
     refusals=(Refusal(400, "Bad request: Unknown log level: …"),),
 )
-
-PROMETHEUS_TYPES = ("application/openmetrics-text", "text/plain; version=0.0.4")
 
 #: Go's zero time.
 _NO_DATE = "0001-01-01T00:00:00Z"
@@ -144,16 +139,6 @@ class PluginObject(TypedDict):
     LeftAlone: dict[str, float]
     Configured: bool
     Settings: dict[str, Any] | None
-
-
-class MetricsObject(TypedDict):
-    """Rows have `Name` and `Labels`. Gauges have a `Value`, the others aggregated values."""
-
-    Timestamp: str
-    Gauges: list[dict[str, Any]]
-    Points: list[dict[str, Any]]
-    Counters: list[dict[str, Any]]
-    Samples: list[dict[str, Any]]
 
 
 class HostObject(TypedDict):
@@ -365,31 +350,6 @@ async def set_token(request: ApiRequest) -> None:
     if (kind := _TOKEN_KINDS.get(request.argument)) is None:
         raise _UNKNOWN_KIND.error(_KIND.of(request))
     await request.agent.tokens.set(kind, given.get("token", ""))
-
-
-# Metrics
-
-
-@routes.get(
-    "/v1/agent/metrics", _FORMAT, Answer(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS, AGENT_READ
-)
-async def metrics(request: ApiRequest) -> ApiResponse:
-    """Return the metrics of the last interval."""
-    agent = request.agent
-    if not _wants_prometheus(request):
-        return json_response(agent.metrics.summary())
-    if agent.config.telemetry.prometheus_retention_time_ns <= 0:
-        raise _NO_PROMETHEUS.error()
-    return ApiResponse(200, render(agent.metrics).encode(), CONTENT_TYPE)
-
-
-def _wants_prometheus(request: ApiRequest) -> bool:
-    if _FORMAT.of(request) == "prometheus":
-        return True
-    accepted = request.headers.get("accept", "").replace(
-        "text/plain;version", "text/plain; version"
-    )
-    return any(kind in accepted for kind in PROMETHEUS_TYPES)
 
 
 # The live log

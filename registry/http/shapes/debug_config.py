@@ -94,10 +94,10 @@ def shown_config(config: msgspec.Struct) -> dict[str, Any]:
 def _flat_names() -> Iterator[tuple[str, Key]]:
     """Yield Consul's flat names, each with the key that it shows."""
     for key in KEYS.values():
-        above, _, name = key.path.rpartition(".")
+        above, _, name = key.attribute.removesuffix("_ns").rpartition(".")
         if key.flat_name and "*" not in key.flat_name:
             yield key.flat_name, key
-        elif above and key.attribute and (pattern := KEYS[above].flat_name):
+        elif above and (pattern := KEYS[above].flat_name):
             yield pattern.replace("*", _camel(name, _FLAT_INITIALS)), key
 
 

@@ -18,6 +18,7 @@ from registry.membership.serf.context import SerfContext
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.snapshot import SnapshotLog, SnapshotState
 from registry.membership.settings import PoolSettings
+from registry.membership.shell.measuring import PoolMetrics
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
 
@@ -28,6 +29,7 @@ class LiveCore:
     def __init__(self, settings: PoolSettings) -> None:
         self.settings = settings
         self.log = logging.getLogger(f"registry.membership.{settings.label}")
+        self.metrics = PoolMetrics(settings.meter, settings.label)
         self._core: PoolCore | None = None
         #: Wakes the loop. Set it when the core has new input.
         self.wake = asyncio.Event()

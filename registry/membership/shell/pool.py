@@ -36,7 +36,6 @@ from registry.membership.serf.values import (
     QueryClosed,
     QueryEvent,
     SerfEvent,
-    UserEvent,
 )
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.files import PoolFiles
@@ -140,17 +139,20 @@ class GossipPool:
 
     async def _loop(self) -> None:
         """Collect input, then step once, until this member has left or lost its name."""
-        core, wake = self._live.running, self._live.wake
+        core, wake, metrics = self._live.running, self._live.wake, self._live.metrics
         loop = asyncio.get_running_loop()
         while not self._live.left.is_set() and self._name_lost is None:
             wake.clear()
             now = now_ms()
             for data, source in self._inbox.take(_PACKETS_PER_STEP):
+                metrics.count("memberlist.udp.received", len(data))
                 if self.settings.allows(source[0]):
                     core.receive_packet(data, source, now)
             core.advance(now)
             for output in core.take_output():
                 self._perform(output)
+            for measured in core.swim.take_measured():
+                metrics.record(measured)
             if wake.is_set():
                 await asyncio.sleep(0)  # a flood of packets must not starve the other tasks
                 continue
@@ -164,7 +166,7 @@ class GossipPool:
         match output:
             case SendPacket(address, data):
                 if self._inbox.send(data, address):
-                    self.settings.meter.count("memberlist.udp.sent", len(data))
+                    self._live.metrics.count("memberlist.udp.sent", len(data))
             case OpenStream():
                 self._live.spawn(self._streams.exchange(output))
             case JoinFinished():
@@ -193,16 +195,11 @@ class GossipPool:
                 raise AssertionError(f"an output that the shell does not know: {output}")
 
     def _deliver(self, event: SerfEvent) -> None:
-        count = self.settings.meter.count
+        self._live.metrics.count_event(event)
         if isinstance(event, MemberEvent):
             kind, member = event.kind.name, event.member
-            count(f"serf.member.{kind.lower()}")
             # Operators search the log for these words: EventMemberJoin, EventMemberFailed …
             self._log.info("serf: EventMember%s: %s %s", kind.title(), member.name, member.address)
-        elif isinstance(event, UserEvent):
-            count("serf.events")  # without the name, which needs the right to read the event
-        else:
-            count("serf.queries", query=event.name)
         self._listeners.put(event)
 
     # Joining and leaving.

@@ -22,6 +22,7 @@ from registry.listener import Accepted, Listener, StreamProtocol
 from registry.membership.addresses import format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore
+from registry.membership.shell.measuring import PoolMetrics
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
 from registry.shares import Budget, Claim, expire, outgoing_slots
 
@@ -55,6 +56,7 @@ class Streams:
     def _accept(
         self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
+        self._live.metrics.count("memberlist.tcp.accept")
         is_allowed = self._live.settings.allows(accepted.peer[0])
         if is_allowed and (task := self._live.spawn(self._serve(accepted, reader, writer))):
             # Not in `_serve`: a task that is cancelled before its start runs no `finally`.
@@ -77,7 +79,7 @@ class Streams:
                 writer.close()
                 await writer.wait_closed()
         except (OSError, TimeoutError, RemoteProtocolError) as problem:
-            settings.meter.count("memberlist.tcp.failed")
+            self._live.metrics.count("memberlist.tcp.failed")
             log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), problem)
 
     async def _answer(self, request: bytes, writer: asyncio.StreamWriter) -> None:
@@ -89,6 +91,7 @@ class Streams:
             answer = await self._run_steps(self._live.running.swim.handle_request(result))
             reply = b"" if answer is None else await seal(answer)
             if reply and not writer.is_closing():
+                self._live.metrics.count("memberlist.tcp.sent", len(reply))
                 writer.write(reply)
                 await writer.drain()
         finally:
@@ -100,7 +103,7 @@ class Streams:
         """Send the request, and pass the reply or the failure to the core."""
         try:
             async with asyncio.timeout(request.timeout_ms / 1000), outgoing_slots("gossip"):
-                reply = await exchange_message(request)
+                reply = await exchange_message(request, self._live.metrics)
         except (OSError, RemoteProtocolError) as problem:
             address = format_address(request.address)
             result: StreamResult = NoReply(f"dial tcp {address}: {dial_error(problem)}")
@@ -158,10 +161,12 @@ async def read_message(
     return b""
 
 
-async def exchange_message(request: OpenStream) -> bytes:
+async def exchange_message(request: OpenStream, metrics: PoolMetrics) -> bytes:
     """Send a request and return the reply. Raises `OSError` and `RemoteProtocolError`."""
     data = await seal(request.content)
     reader, writer = await asyncio.open_connection(*request.address)
+    metrics.count("memberlist.tcp.connect")
+    metrics.count("memberlist.tcp.sent", len(data))
     try:
         writer.write(data)
         await writer.drain()

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from registry.membership.addresses import Address
 from registry.membership.interfaces import (
@@ -42,6 +43,13 @@ SMALL_POOL_NODES = 10
 OnReply = Callable[[StreamResult], Iterator[None]]
 
 
+class Measured(NamedTuple):
+    """One event for a counter of the metrics, or with `took_ms` for a timer."""
+
+    name: str
+    took_ms: float | None = None
+
+
 @dataclass(eq=False)
 class SwimContext:
     config: SwimConfig
@@ -58,6 +66,8 @@ class SwimContext:
     streams: dict[int, OnReply] = field(default_factory=dict)
     #: Received data that was not used, counted by reason.
     dropped: Counter[str] = field(default_factory=Counter)
+    #: For the shell to take. A step that measures more loses the oldest measurements.
+    measured: deque[Measured] = field(default_factory=lambda: deque(maxlen=4096))
     _seq_no: int = 0
     _tokens: int = 0
 

@@ -23,7 +23,7 @@ from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.addresses import Address
 from registry.membership.interfaces import Delegate, StreamSteps, SwimOutput
 from registry.membership.swim.config import SwimConfig
-from registry.membership.swim.context import SwimContext
+from registry.membership.swim.context import Measured, SwimContext
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.exchange import Exchange
 from registry.membership.swim.members import NodeEntry
@@ -260,6 +260,11 @@ class SwimCore:
     def take_output(self) -> list[SwimOutput]:
         outputs, self._context.outputs = self._context.outputs, []
         return outputs
+
+    def take_measured(self) -> list[Measured]:
+        measured = list(self._context.measured)
+        self._context.measured.clear()
+        return measured
 
     @property
     def nodes(self) -> list[SwimNode]:

@@ -27,7 +27,7 @@ from typing import TypeAlias
 from registry.errors import RemoteProtocolError
 from registry.membership.addresses import Address
 from registry.membership.interfaces import JoinFinished, JoinUnconfirmed, StreamContent, StreamSteps
-from registry.membership.swim.context import SwimContext
+from registry.membership.swim.context import Measured, SwimContext
 from registry.membership.swim.packets import OuterLayerError
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.stream_reading import StreamResult
@@ -158,6 +158,8 @@ class Exchange:
             self._context.note(text, is_warning=False)
 
     def _open(self, address: Address, finished: Callable[[_Outcome], None], *, join: bool) -> int:
+        context, began_ms = self._context, self._context.now_ms
+
         def replied(result: StreamResult) -> Iterator[None]:
             try:
                 reply = _validate_reply(result)
@@ -166,6 +168,7 @@ class Exchange:
                 finished(problem)
             else:
                 finished(reply)
+            context.measured.append(Measured("memberlist.pushPullNode", context.now_ms - began_ms))
 
         return self._context.open_stream(
             address,

@@ -24,7 +24,7 @@ from collections.abc import Callable
 
 from registry.membership.interfaces import LeaveSent
 from registry.membership.swim.broadcast import Broadcast
-from registry.membership.swim.context import SwimContext
+from registry.membership.swim.context import Measured, SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.suspicion import Suspicion, SuspicionLimits
 from registry.membership.swim.wire import (
@@ -204,6 +204,7 @@ class Precedence:
         entry.versions = message.versions
         context.nodes.move(entry, message.address)
         entry.change(NodeState.ALIVE, context.now_ms)
+        context.measured.append(Measured("memberlist.msg.alive"))
         self._broadcast(entry, message)
         if was_gone:
             context.delegate.node_joined(entry.view())
@@ -233,6 +234,7 @@ class Precedence:
         self._broadcast(entry, message)
         entry.incarnation = message.incarnation
         entry.change(NodeState.SUSPECT, context.now_ms)
+        context.measured.append(Measured("memberlist.msg.suspect"))
         limits = SuspicionLimits.of(context.config, len(context.nodes))
         entry.suspicion = Suspicion(message.accuser, context.now_ms, limits)
         self._schedule(entry, entry.suspicion)
@@ -297,6 +299,7 @@ class Precedence:
         entry.incarnation = message.incarnation
         is_own_word = message.accuser == message.node
         entry.change(NodeState.LEFT if is_own_word else NodeState.DEAD, context.now_ms)
+        context.measured.append(Measured("memberlist.msg.dead"))
         context.delegate.node_left(entry.view())
         if entry.alive_elsewhere is not None and entry.state is NodeState.DEAD:
             self.alive(entry.alive_elsewhere)

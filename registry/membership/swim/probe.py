@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from registry.errors import RemoteProtocolError
-from registry.membership.swim.context import SMALL_POOL_NODES, SwimContext
+from registry.membership.swim.context import SMALL_POOL_NODES, Measured, SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.stream_reading import NoReply, StreamResult
@@ -176,6 +176,8 @@ class Prober:
             deadline_ms=context.now_ms + context.health.scale(config.probe_interval_ms),
         )
         self._running[probe.seq_no] = probe
+        if context.health.score:
+            context.measured.append(Measured("memberlist.degraded.probe"))
         if node.state is NodeState.SUSPECT:
             self._ping_without_broadcasts(probe)
         else:
@@ -193,6 +195,8 @@ class Prober:
 
     def _end(self, probe: Probe) -> None:
         del self._running[probe.seq_no]
+        took_ms = self._context.now_ms - probe.sent_ms
+        self._context.measured.append(Measured("memberlist.probeNode", took_ms))
         for schedule in self._schedules:
             if schedule.probe is probe:
                 schedule.probe = None

@@ -22,6 +22,7 @@ import asyncio
 import logging
 import math
 import random
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -46,6 +47,7 @@ from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
+from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
 from registry.raft.shell.parts import Machine, OpenLog, ShellParts, Transport, open_no_log
 from registry.raft.shell.reports import (
     NEVER_MS,
@@ -61,6 +63,7 @@ from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.strays import StrayMessages
 from registry.storage.store import Store
 from registry.tasks import task_group
+from registry.values.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.raft")
 
@@ -89,6 +92,7 @@ class RaftDriver:
         reuses_id: bool = False,
         born_at: int = 0,
         open_log: OpenLog = open_no_log,
+        recorder: Recorder | None = None,
     ) -> None:
         """Load and verify the stored state; nothing else happens before `run`.
 
@@ -120,9 +124,10 @@ class RaftDriver:
             server_id, store, self._log, machine, snapshots, transport, settings, rng, open_log
         )
         self._startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
+        self._metrics = metrics = RaftMetrics(recorder or NullRecorder())
         self._inbox = Inbox(settings.messages_max)
         self._compaction = Compaction(parts, self._inbox, lambda: self._core, self._offer)
-        self._commit = GroupCommit(parts, self._compaction, self._inbox.wake)
+        self._commit = GroupCommit(parts, self._compaction, self._inbox.wake, metrics.time_sync)
         #: Replaced while the server is blank, and for each new segment of the log.
         self._core: RaftCore = self._startup.recover(self._compaction.install)
         self._ticks = Ticks(settings, clock, self._inbox.wake)
@@ -130,7 +135,7 @@ class RaftDriver:
         # Each read asks for one of these two times. They are kept until the core changes.
         self._has_lease_until_s = -math.inf
         self._contact_at_s: float | None = None
-        self._proposals = Proposals(settings, self._inbox.wake)
+        self._proposals = Proposals(settings, self._inbox.wake, metrics)
         self._reads = WaitingReads()
         self._strays = StrayMessages(parts, self._compaction, self._clock)
         self._segments = SegmentWork(parts, self._inbox)
@@ -233,6 +238,7 @@ class RaftDriver:
         if self._segments.calls is not None:
             self._segments.calls.stepped()
         self._publish_configuration()
+        self._metrics.stepped(self.followers)
         self._ticks.sleep(self._core.ticks_to_work())
         self._forget_times()  # a callback may have asked in the middle of the step
 
@@ -284,9 +290,11 @@ class RaftDriver:
             self._tasks.create_task(self._prepare(entries[at]), name="raft-preparation")
 
     def _apply_now(self, entries: Sequence[Entry]) -> None:
+        committed_s = time.perf_counter()
         results = self._machine.apply(entries)
+        self._metrics.time_apply(elapsed_ms(committed_s))
         self._core.applied(entries[-1].index)
-        self._proposals.answer(entries, results, self._core.leader_id)
+        self._proposals.answer(entries, results, self._core.leader_id, committed_s)
 
     async def _prepare(self, entry: Entry) -> None:
         if (work := self._machine.preparation(entry)) is not None:
@@ -310,6 +318,7 @@ class RaftDriver:
             change.term,
             change.leader_id or "unknown",
         )
+        self._metrics.role_changed(change.role)
         # The leader's other tasks stop before any request learns that leadership is lost (R-68).
         if not self._segments.is_founding:
             self.on_role_change(change)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,6 +24,7 @@ from registry.raft.core import RaftCore
 from registry.raft.messages import SnapshotMeta
 from registry.raft.ready import Ready
 from registry.raft.shell.compaction import Compaction
+from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.tasks import wait_despite_cancellation
 
@@ -50,10 +52,18 @@ class GroupCommit:
     """Queue of one server's written `Ready`s that are not durable yet.
 
     The syncs run in a thread of their own, so that the event loop never waits for a disk.
-    `wake` schedules the driver's next step, which must call `settle`.
+    `wake` schedules the driver's next step, which must call `settle`. `time_sync` receives the
+    milliseconds of each sync.
     """
 
-    def __init__(self, parts: ShellParts, compaction: Compaction, wake: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        parts: ShellParts,
+        compaction: Compaction,
+        wake: Callable[[], None],
+        time_sync: Callable[[float], None],
+    ) -> None:
+        self._time_sync, self._sync_began_s = time_sync, 0.0
         self.syncs = 0
         self._parts = parts
         self._compaction = compaction
@@ -125,6 +135,7 @@ class GroupCommit:
             assert self._thread is not None
             self._syncing = True
             self.syncs += 1
+            self._sync_began_s = time.perf_counter()
             self._thread.submit(partial(self._sync, self._unsynced[-1].token))
 
     def _sync(self, token: int) -> None:
@@ -139,6 +150,7 @@ class GroupCommit:
     def _on_synced(self, token: int, error: BaseException | None) -> None:
         if error is None:
             self._synced = token
+            self._time_sync(elapsed_ms(self._sync_began_s))
         else:
             self._failure = error
         self._wake()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from operator import attrgetter
@@ -16,6 +17,7 @@ from registry.errors import NotLeader, OutcomeUnknown, Overloaded, Rejected, Una
 from registry.raft.core import RaftCore
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, Ready
+from registry.raft.shell.measuring import RaftMetrics
 from registry.raft.shell.settings import RaftSettings
 
 #: A group of this many proposals, or of this size, gains nothing by waiting for more.
@@ -62,6 +64,7 @@ class _Proposal(msgspec.Struct):
     kind: EntryKind
     future: asyncio.Future[Any]
     term: int = 0  # of its entry, once it is appended
+    appended_s: float = 0.0
 
 
 class Proposals:
@@ -77,10 +80,13 @@ class Proposals:
     groups. A single writer never waits (R-11).
     """
 
-    def __init__(self, settings: RaftSettings, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, settings: RaftSettings, wake: Callable[[], None], metrics: RaftMetrics
+    ) -> None:
         """`wake` schedules the driver's next step, which must call `append_to`."""
         self._settings = settings
         self._wake = wake
+        self._metrics = metrics
         self._loop: asyncio.AbstractEventLoop | None = None
         self._group_ends: deque[int] = deque(maxlen=_GROUPS_IN_FLIGHT)  # their last indexes
         self._waiting_bytes = 0
@@ -128,19 +134,28 @@ class Proposals:
                     self._bytes -= len(proposal.data)
                     fail(proposal.future, error)
                 continue
+            metrics, now_s = self._metrics, time.perf_counter()
+            count = metrics.count_barrier if kind is EntryKind.BARRIER else metrics.count_command
             for proposal, (term, index) in zip(batch, positions, strict=True):
-                proposal.term = term
+                count(1)
+                proposal.term, proposal.appended_s = term, now_s
                 self._appended[index] = proposal
         self._group_ends.append(core.last_index)
 
     def expect(self, term: int, index: int, future: asyncio.Future[Any]) -> None:
         """Resolve `future` when the entry with this term and index is applied."""
-        self._appended[index] = _Proposal(b"", EntryKind.CONFIGURATION, future, term)
+        self._appended[index] = _Proposal(
+            b"", EntryKind.CONFIGURATION, future, term, time.perf_counter()
+        )
 
     def answer(
-        self, entries: Sequence[Entry], results: Sequence[Any], leader_id: str | None
+        self,
+        entries: Sequence[Entry],
+        results: Sequence[Any],
+        leader_id: str | None,
+        committed_s: float,
     ) -> None:
-        """Resolve the futures of applied entries with their results."""
+        """Resolve the futures of applied entries. `committed_s` is a `time.perf_counter`."""
         if not self._appended:
             return
         for entry, result in zip(entries, results, strict=True):
@@ -148,6 +163,7 @@ class Proposals:
             if appended is None:
                 continue
             self._bytes -= len(appended.data)
+            self._metrics.time_commit((committed_s - appended.appended_s) * 1000)
             if appended.future.done():
                 continue  # the caller was cancelled
             if appended.term == entry.term:

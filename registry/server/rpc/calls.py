@@ -344,6 +344,19 @@ class AutopilotCall(LeaderCall[AutopilotReport], frozen=True, array_like=True):
     with_readiness: bool = False
 
 
+class ClusterHealth(msgspec.Struct, frozen=True, array_like=True):
+    healthy: bool
+    failure_tolerance: int
+
+
+class HealthCall(Call[ClusterHealth], frozen=True, array_like=True):
+    """A follower asks its leader for the metrics of autopilot. Raises `NotLeader`."""
+
+    method = "raft.health"
+    authorize = any_token
+    ignores_token = True
+
+
 class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
     """Asks the server with this id whether it has the entry at `index`, and whom it reaches."""
 

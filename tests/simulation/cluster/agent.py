@@ -132,7 +132,13 @@ class Agent(Host):
         self.node = _ObservedNode(_startup(json.dumps(keys)), _FRONT_ENDS, LogTap())
         self.node.agent, self._has_node = self, True
         # The garbage collector cannot see the cycle through kept answers and their metrics.
-        self.process.on_dispose = self.node._metrics.collectors.clear
+        metrics = self.node._metrics
+
+        def drop_collectors() -> None:
+            metrics.collectors.clear()
+            metrics.slow_collectors.clear()
+
+        self.process.on_dispose = drop_collectors
         try:
             await self.node.run()
         except StorageError:

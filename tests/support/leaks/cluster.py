@@ -61,7 +61,7 @@ class GuardedAgent(NamedTuple):
         """Send "METHOD URL". Of an endless answer, only the beginning is read."""
         method, url = line.split(" ", 1)
         data = body if isinstance(body, str | None) else json.dumps(body)
-        is_endless = url.startswith(("/v1/stream", "/v1/agent/monitor"))
+        is_endless = url.startswith(("/v1/stream", "/v1/agent/monitor", "/v1/agent/metrics/stream"))
         with self._connection(keep=not is_endless) as connection:
             connection.request(
                 method,

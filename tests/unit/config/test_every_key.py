@@ -7,6 +7,7 @@ for example for each request, are in `SHOWN_BY` with the test that shows their e
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import chdir
 from dataclasses import replace
@@ -198,6 +199,13 @@ SHOWN_BY = {
     "unit/config/test_key_effects.py::test_names_of_metrics": (
         "telemetry.disable_hostname telemetry.filter_default telemetry.metrics_prefix"
     ),
+    "unit/agent/telemetry/test_statsd.py::test_an_agent_sends_to_each_receiver": (
+        "telemetry.statsd_address telemetry.statsite_address telemetry.dogstatsd_addr "
+        "telemetry.dogstatsd_tags"
+    ),
+    "unit/agent/telemetry/test_exported.py::test_the_settings_of_names_and_of_the_host": (
+        "telemetry.disable_compat_1.9 telemetry.enable_host_metrics"
+    ),
     "unit/config/test_key_effects.py::test_the_log_file_is_rotated": (
         "log_rotate_bytes log_rotate_duration log_rotate_max_files"
     ),
@@ -321,7 +329,7 @@ def keys_to_test() -> list[Key]:
 
 
 def setting(key: Key, value: Any) -> dict[str, Any]:
-    for name in reversed(key.path.split(".")):
+    for name in reversed(re.split(r"\.(?!\d)", key.path)):
         value = {name: value}
     assert isinstance(value, dict)
     return value

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 import signal
+import socket
 import stat
 from collections.abc import Callable
 from pathlib import Path
@@ -84,9 +85,11 @@ def test_the_log_file_is_rotated(
 @pytest.mark.parametrize(
     ("telemetry", "name"),
     [
-        pytest.param(Telemetry(), "consul.box.a", id="default"),
-        pytest.param(Telemetry(metrics_prefix="x"), "x.box.a", id="prefix"),
-        pytest.param(Telemetry(disable_hostname=True), "consul.a", id="host"),
+        pytest.param(Telemetry(), "consul.a", id="default"),
+        pytest.param(Telemetry(statsd_address="a:1"), "consul.HOST.a", id="sink"),
+        pytest.param(Telemetry(prometheus_retention_time_ns=1), "consul.HOST.a", id="prometheus"),
+        pytest.param(Telemetry(metrics_prefix="x"), "x.a", id="prefix"),
+        pytest.param(Telemetry(statsd_address="a:1", disable_hostname=True), "consul.a", id="host"),
         pytest.param(Telemetry(filter_default=False), None, id="filter"),
     ],
 )
@@ -94,7 +97,8 @@ def test_names_of_metrics(telemetry: Telemetry, name: str | None) -> None:
     metrics = Metrics.from_config(AgentConfig(node_name="box", telemetry=telemetry))
     metrics.collectors = []
     metrics.gauge("a", 1.0)
-    assert [row["Name"] for row in metrics.summary()["Gauges"]] == ([name] if name else [])
+    expected = [name.replace("HOST", socket.gethostname())] if name else []
+    assert [row["Name"] for row in metrics.summary()["Gauges"]] == expected
 
 
 def client(limits: LimitsConfig, hold_ms: int = 7000) -> ClientRole:

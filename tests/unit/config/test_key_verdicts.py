@@ -88,8 +88,9 @@ def test_a_key_with_its_switch_or_its_default_is_not_named(values: dict[str, Any
 
 
 def test_keys_with_one_reason_share_a_line() -> None:
-    text = "ports {\n grpc = 1\n grpc_tls = 2\n}\ntelemetry { disable_compat_1.9 = false }"
+    text = "ports {\n grpc = 1\n grpc_tls = 2\n}\ntelemetry { retry_failed_connection = false }"
     assert warnings(text) == (
         f"-hcl:2: without effect: ports.grpc, ports.grpc_tls: {ROWS['ports.grpc'].reason}",
-        "-hcl:5: without effect: telemetry.disable_compat_1.9: each metric has only one name",
+        "-hcl:5: without effect: telemetry.retry_failed_connection: an absent receiver of metrics "
+        "is always tried again",
     )

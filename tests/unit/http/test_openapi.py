@@ -36,7 +36,7 @@ from support.manual_clock import ManualClock
 RIM = {"pretty", "cached", "token"}
 
 #: Routes with an endless response, and those that stop the agent.
-NOT_CALLED = {"/v1/agent/monitor", "/v1/agent/leave"}
+NOT_CALLED = {"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/agent/leave"}
 
 
 def core() -> Router:

@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from registry.agent.telemetry.metrics import Aggregate, Metrics
+from registry.agent.telemetry.metrics import SERIES_MAX, Aggregate, Metrics
 from registry.agent.telemetry.prometheus import render
 
 
@@ -100,6 +100,7 @@ def test_gauges_contain_the_host_and_keep_their_value() -> None:
         (("-consul.a",), True, ["consul.b"]),
         (("-consul.a", "+consul.a.x"), True, ["consul.a.x", "consul.b"]),
         (("+consul.b",), False, ["consul.b"]),
+        (("+consul.a", "-consul.a"), True, ["consul.b"]),
     ],
 )
 def test_filters(filters: tuple[str, ...], default: bool, kept: list[str]) -> None:
@@ -108,6 +109,38 @@ def test_filters(filters: tuple[str, ...], default: bool, kept: list[str]) -> No
         metrics.timer(name).add(1)
     clock.now += 10
     assert [row["Name"] for row in metrics.summary()["Samples"]] == kept
+
+
+@pytest.mark.parametrize("rule", ["-consul.raft", "-consul.box.raft"])
+def test_a_new_filter_hides_a_gauge_by_its_name_with_or_without_the_host(rule: str) -> None:
+    metrics, _ = make(host="box")
+    metrics.gauge("raft.last_index", 1)
+    metrics.gauge("version", 1)
+    metrics.set_filters((rule,), True)
+    assert [row["Name"] for row in metrics.summary()["Gauges"]] == ["consul.box.version"]
+
+
+def test_prometheus_gets_a_gauge_with_and_without_the_host() -> None:
+    metrics, _ = make(host="box-1")
+    metrics.gauge("server.isLeader", 1)
+    values = [line for line in render(metrics).splitlines() if not line.startswith("#")]
+    assert values == ["consul_box_1_server_isLeader 1", "consul_server_isLeader 1"]
+
+
+def test_only_prometheus_shows_an_unknown_gauge_and_a_declared_series() -> None:
+    metrics, _ = make()
+    metrics.gauge("autopilot.healthy", math.nan)
+    metrics.declare(["raft.apply"], ["kvs.apply"])
+    assert not any(metrics.summary()[kind] for kind in ("Gauges", "Counters", "Samples"))
+    lines = {"consul_autopilot_healthy NaN", "consul_raft_apply 0", "consul_kvs_apply_count 0"}
+    assert lines <= set(render(metrics).splitlines())
+
+
+def test_the_number_of_series_is_bounded() -> None:
+    metrics, _ = make()
+    for number in range(SERIES_MAX + 1):
+        metrics.count("a", label=str(number))
+    assert len(metrics.current().counters) == SERIES_MAX
 
 
 def test_prometheus_text() -> None:

@@ -1,0 +1,51 @@
+"""The tasks of the agent's metrics: the slow collectors, and the sinks of the configuration."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from registry.agent.gossip.pools import Pools
+from registry.agent.telemetry.metrics import Metrics
+from registry.agent.telemetry.slow_collector import SlowCollector
+from registry.config.values import AgentConfig
+from registry.membership.shell.pool import GossipPool
+from registry.tasks import task_group
+
+
+async def report(config: AgentConfig, metrics: Metrics) -> None:
+    """Run until cancelled."""
+    async with task_group() as group:
+        for collector in metrics.slow_collectors:
+            group.create_task(collector.run())
+        if config.telemetry.pushes:
+            from registry.agent.telemetry.statsd import configured_sinks  # late: it is rarely on
+
+            for sink in configured_sinks(config.telemetry, metrics):
+                group.create_task(sink.run())
+
+
+def add_collectors(config: AgentConfig, pools: Pools, metrics: Metrics) -> None:
+    """Add the gauges that every agent has. Call this before `report`."""
+    metrics.collectors += [partial(_measure_pool, pool) for pool in (pools.lan, pools.wan) if pool]
+    if config.telemetry.enable_host_metrics:
+        _collect_host_metrics(config, metrics)
+
+
+def _measure_pool(pool: GossipPool, metrics: Metrics) -> None:
+    statistics, network = pool.statistics(), pool.settings.label
+    metrics.gauge("memberlist.health.score", statistics["health_score"], network=network)
+    for queue in ("Intent", "Event", "Query"):
+        metrics.sample(f"serf.queue.{queue}", statistics[f"{queue.lower()}_queue"], network=network)
+
+
+def _collect_host_metrics(config: AgentConfig, metrics: Metrics) -> None:
+    from registry.agent.telemetry.host import HostMeter  # late: psutil loads slowly
+
+    meter = HostMeter(config.data_dir or "/")
+
+    async def measure() -> None:
+        for name, value, labels in await asyncio.to_thread(meter.measure):
+            metrics.gauge(name, value, **labels)
+
+    metrics.slow_collectors.append(SlowCollector(measure))

@@ -1,0 +1,113 @@
+"""The gauges of a server: leadership, the log, the health of the cluster and its size."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from registry.agent.telemetry.metrics import Metrics
+from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
+from registry.errors import RegistryError, StorageError
+from registry.server.members import server_of
+from registry.server.reading.long_reads import read_on_snapshot
+from registry.server.rpc.calls import ClusterHealth, HealthCall
+from registry.state.catalog.queries import CountUsage, Usage
+from registry.state.kv import ENTRIES as KV_ENTRIES
+from registry.state.mesh.entries import ENTRIES as CONFIG_ENTRIES
+from registry.state.tables import rows_under
+from registry.storage.store import Reader
+from registry.values.members import MemberStatus
+
+if TYPE_CHECKING:
+    from registry.server.server import Server
+
+
+class ServerGauges:
+    """Adds its collectors to the metrics."""
+
+    def __init__(self, server: Server, metrics: Metrics) -> None:
+        self._server, self._metrics = server, metrics
+        self._datacenter = server.settings.facts.datacenter
+        #: The last answer of a leader to this follower, with the id of that leader.
+        self._reported: tuple[str, ClusterHealth] | None = None
+        self._counted_index = -1
+        self._entry_kinds: set[str] = set()
+        metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
+        metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
+
+    def _set_consensus(self, metrics: Metrics) -> None:
+        server, driver = self._server, self._server.driver
+        metrics.gauge("server.isLeader", int(driver.is_leader))
+        metrics.gauge("raft.last_index", driver.last_index)
+        metrics.gauge("raft.applied_index", driver.applied_index)
+        metrics.gauge("rpc.queries_blocking", server.reads.blocking)
+        metrics.gauge("session_ttl.active", len(server.duties.timers) if driver.is_leader else 0)
+        log = server.log_status()
+        # Also after the return to Raft, because a gauge keeps its last value.
+        if log.is_on_engine or driver.configuration.segment.number:
+            metrics.gauge("log_engine.in_use", float(log.is_on_engine))
+            metrics.gauge("log_engine.available", float(log.available))
+            metrics.gauge("log_engine.failures", log.failures)
+            metrics.gauge("log_engine.epoch", log.epoch)
+
+    def _set_health(self, metrics: Metrics) -> None:
+        """A follower shows what its leader says. Without a leader, the cluster is not healthy."""
+        driver, health = self._server.driver, None
+        if driver.is_leader:
+            report = self._server.duties.autopilot.report()
+            health = ClusterHealth(report.healthy, report.failure_tolerance)
+        elif not driver.leader_id:
+            health = ClusterHealth(healthy=False, failure_tolerance=0)
+        elif self._reported is not None and self._reported[0] == driver.leader_id:
+            health = self._reported[1]
+        tolerance = health.failure_tolerance if health else math.nan
+        metrics.gauge("autopilot.healthy", int(health.healthy) if health else math.nan)
+        metrics.gauge("autopilot.failure_tolerance", tolerance)
+
+    async def _ask_leader(self) -> None:
+        server, leader = self._server, self._server.driver.leader_id
+        reported = None
+        if not server.driver.is_leader and (address := server.address_of(leader)):
+            try:
+                async with asyncio.timeout(WAIT_S):
+                    reported = leader, await server.ask_at(address, HealthCall())
+            except (RegistryError, TimeoutError):  # for example, the leader has an older version
+                reported = None
+        self._reported = reported
+
+    def _set_members(self, metrics: Metrics) -> None:
+        alive = [each for each in self._server.pool.members() if each.status is MemberStatus.ALIVE]
+        servers = sum(server_of(member) is not None for member in alive)
+        metrics.gauge("members.servers", servers, datacenter=self._datacenter)
+        metrics.gauge("members.clients", len(alive) - servers, datacenter=self._datacenter)
+
+    async def _count(self) -> None:
+        machine, gauge = self._server.machine, self._metrics.gauge
+        if (index := machine.applied_index) == self._counted_index:
+            return
+        try:
+            usage, keys, entries = await read_on_snapshot(machine.snapshot(), _count_state)
+        except StorageError as error:
+            self._server.on_failure(error)
+            return
+        self._counted_index = index
+        for name, value in (
+            ("nodes", usage.nodes),
+            ("services", usage.services),
+            ("service_instances", usage.instances),
+            ("billable_service_instances", usage.billable),
+            ("kv_entries", keys),
+        ):
+            gauge(f"state.{name}", value, datacenter=self._datacenter)
+        self._entry_kinds.update(entries)  # the last entry of a kind may be gone
+        for kind in self._entry_kinds:
+            gauge("state.config_entries", entries[kind], datacenter=self._datacenter, kind=kind)
+
+
+def _count_state(reader: Reader) -> tuple[Usage, int, Counter[str]]:
+    """Return the size of the catalog, the number of keys, and the configuration entries by kind."""
+    keys = sum(1 for _ in rows_under(reader, KV_ENTRIES))
+    entries = Counter(entry.kind for entry in CONFIG_ENTRIES.scan(reader))
+    return CountUsage().run(reader)[1], keys, entries

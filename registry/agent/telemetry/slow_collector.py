@@ -1,0 +1,39 @@
+"""Runs a slow measurement when metrics are read, and never while nothing reads them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from registry.tasks import is_set_within
+
+#: A reader waits this long at most, and then gets the gauges of the measurement before.
+WAIT_S = 1.0
+
+#: The pause after a measurement is this many times its duration, however often metrics are read.
+PAUSE_FACTOR = 10
+
+
+class SlowCollector:
+    """Calls `measure`, which sets gauges, for the callers of `refresh`. `run` must be running."""
+
+    def __init__(self, measure: Callable[[], Awaitable[None]]) -> None:
+        self._measure = measure
+        self._wanted = asyncio.Event()
+        self._fresh = asyncio.Event()
+
+    async def run(self) -> None:
+        now_s = asyncio.get_running_loop().time
+        while True:
+            await self._wanted.wait()
+            began_s = now_s()
+            await self._measure()
+            self._wanted.clear()
+            self._fresh.set()
+            await asyncio.sleep((now_s() - began_s) * PAUSE_FACTOR)
+            self._fresh.clear()
+
+    async def refresh(self) -> None:
+        if not self._fresh.is_set():
+            self._wanted.set()
+            await is_set_within(self._fresh, WAIT_S)

@@ -1,0 +1,45 @@
+"""The series that alerts expect from the start, also if nothing has happened yet.
+
+Without them `absent()` would fire, and `increase()` would miss the first election or failure.
+"""
+
+from __future__ import annotations
+
+from registry import COMPATIBLE_VERSION
+from registry.agent.telemetry.metrics import Metrics
+from registry.config.values import AgentConfig
+from registry.server.operations import TIMERS
+
+_AGENT_COUNTERS = "client.rpc client.rpc.exceeded client.rpc.failed dns.stale_queries"
+
+_POOL_COUNTERS = """
+    serf.member.join serf.member.left serf.member.failed serf.member.update serf.member.flap
+    serf.events serf.queries memberlist.msg.alive memberlist.msg.suspect memberlist.msg.dead
+    memberlist.degraded.probe memberlist.udp.sent memberlist.udp.received memberlist.tcp.accept
+    memberlist.tcp.connect memberlist.tcp.failed
+"""
+_POOL_TIMERS = "memberlist.probeNode memberlist.pushPullNode"
+
+_SERVER_COUNTERS = """
+    raft.apply raft.barrier raft.state.candidate raft.state.leader raft.state.follower
+    rpc.accept_conn rpc.request rpc.request_error rpc.query rpc.cross-dc
+"""
+_SERVER_TIMERS = """
+    raft.commitTime raft.fsm.apply raft.leader.dispatchLog raft.leader.lastContact
+    raft.rpc.appendEntries.storeLogs raft.thread.main.saturation raft.thread.fsm.saturation
+"""
+
+
+def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
+    metrics.collectors.append(
+        lambda metrics: metrics.gauge("version", 1, version=COMPATIBLE_VERSION, pre_release="")
+    )
+    metrics.declare(_AGENT_COUNTERS.split())
+    metrics.declare((), ("dns.domain_query", "dns.ptr_query"), node=config.node_name)
+    has_wan = config.server and config.ports.serf_wan > 0
+    for network in ("lan", "wan") if has_wan else ("lan",):
+        metrics.declare(_POOL_COUNTERS.split(), _POOL_TIMERS.split(), network=network)
+    if config.acl.enabled:
+        metrics.declare(("acl.token.cache_hit", "acl.token.cache_miss"))
+    if config.server:
+        metrics.declare(_SERVER_COUNTERS.split(), [*_SERVER_TIMERS.split(), *TIMERS.values()])

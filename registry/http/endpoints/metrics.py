@@ -1,0 +1,89 @@
+"""The agent's metrics: as JSON, as a stream of JSON, and in the text format of Prometheus."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any, TypedDict
+
+import msgspec
+
+from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
+from registry.agent.telemetry.prometheus import CONTENT_TYPE, render, render_process
+from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_response
+from registry.http.operations import OWN_NODE, PLAIN_TEXT, Answer, Guard, Parameter, Refusal, one_of
+from registry.http.subjects import of_paths
+
+routes = Routes()
+
+_PATH = "/v1/agent/metrics"
+_AGENT_READ = Guard("agent", OWN_NODE, "read")
+_FORMAT = Parameter("format", "`prometheus` for Prometheus's text format.", one_of("prometheus"))
+_NO_PROMETHEUS = Refusal(415, "Prometheus is not enabled since its retention time is not positive")
+
+PROMETHEUS_TYPES = ("application/openmetrics-text", "text/plain; version=0.0.4")
+
+
+class MetricsObject(TypedDict):
+    """Rows have `Name` and `Labels`. Gauges have a `Value`, the others aggregated values."""
+
+    Timestamp: str
+    Gauges: list[dict[str, Any]]
+    Points: list[dict[str, Any]]
+    Counters: list[dict[str, Any]]
+    Samples: list[dict[str, Any]]
+
+
+@routes.get(_PATH, _FORMAT, Answer(MetricsObject), PLAIN_TEXT, _NO_PROMETHEUS, _AGENT_READ)
+async def metrics(request: ApiRequest) -> ApiResponse:
+    """Return the metrics of the last interval."""
+    agent = request.agent
+    if not _wants_prometheus(request):
+        await agent.metrics.refresh()
+        return json_response(agent.metrics.summary())
+    if agent.config.telemetry.prometheus_retention_time_ns <= 0:
+        raise _NO_PROMETHEUS.error()
+    return await _prometheus_response(agent.metrics)
+
+
+def _wants_prometheus(request: ApiRequest) -> bool:
+    if _FORMAT.of(request) == "prometheus":
+        return True
+    accepted = request.headers.get("accept", "").replace(
+        "text/plain;version", "text/plain; version"
+    )
+    return any(kind in accepted for kind in PROMETHEUS_TYPES)
+
+
+@routes.get("/metrics", PLAIN_TEXT, _AGENT_READ)
+async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
+    """Return the metrics since the start for Prometheus. This needs no configuration."""
+    request.declare(of_paths(_PATH))
+    return await _prometheus_response(request.agent.metrics)
+
+
+async def _prometheus_response(metrics: Metrics) -> ApiResponse:
+    process, _ = await asyncio.gather(asyncio.to_thread(_process_text), metrics.refresh())
+    return ApiResponse(200, (render(metrics) + process).encode(), CONTENT_TYPE)
+
+
+def _process_text() -> str:
+    from registry.agent.telemetry.host import measure_process  # late: psutil loads slowly
+
+    return render_process(measure_process())
+
+
+@routes.get(f"{_PATH}/stream", Answer(MetricsObject), _AGENT_READ)
+async def stream_metrics(request: ApiRequest) -> ApiResponse:
+    """Send the metrics of each interval as one line when it ends, until the client disconnects."""
+    return ApiResponse(200, content_type=JSON_TYPE, stream=_intervals(request.agent.metrics))
+
+
+async def _intervals(metrics: Metrics) -> AsyncIterator[bytes]:
+    interval = metrics.current()
+    while True:
+        await asyncio.sleep(min(INTERVAL_S, interval.start_s + INTERVAL_S - metrics.clock()))
+        if metrics.current() is not interval:  # a timer may fire early
+            interval = metrics.current()
+            await metrics.refresh()
+            yield msgspec.json.encode(metrics.summary()) + b"\n"

@@ -1,0 +1,40 @@
+"""The protocol through which lower layers report measurements to the agent's metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+
+class Adder(Protocol):
+    """One series. Keep it for frequent values, because it needs no lookup."""
+
+    @property
+    def add(self) -> Callable[[float], None]: ...
+
+
+class Recorder(Protocol):
+    """Receives measurements. `registry.agent.telemetry.metrics.Metrics` is one."""
+
+    def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
+    def sample(self, name: str, value: float, **labels: str) -> None: ...
+    def counter(self, name: str, **labels: str) -> Adder: ...
+    def timer(self, name: str, **labels: str) -> Adder: ...
+
+
+class NullRecorder:
+    """Ignores all measurements."""
+
+    def count(self, name: str, amount: float = 1, **labels: str) -> None:
+        """Do nothing."""
+
+    def sample(self, name: str, value: float, **labels: str) -> None:
+        """Do nothing."""
+
+    def add(self, value: float) -> None:
+        """Do nothing."""
+
+    def counter(self, name: str, **labels: str) -> Adder:
+        return self
+
+    timer = counter
