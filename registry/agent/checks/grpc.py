@@ -170,5 +170,9 @@ CHECK_TYPE = CheckType(
     key="grpc",
     type_name="grpc",
     create=GrpcRunner,
-    fields=(CheckField("grpc"), CheckField("grpc_use_tls", "bool"), *TLS_FIELDS),
+    fields=(
+        CheckField("grpc"),
+        CheckField("grpc_use_tls", "bool", http_names=("grpc_use_tls",)),
+        *TLS_FIELDS,
+    ),
 )

@@ -73,7 +73,7 @@ CHECK_TYPE = CheckType(
     create=H2PingRunner,
     fields=(
         CheckField("h2ping", api_name="H2PING"),
-        CheckField("h2ping_use_tls", "bool"),
+        CheckField("h2ping_use_tls", "bool", http_names=("h2ping_use_tls",)),
         *TLS_FIELDS,
     ),
 )

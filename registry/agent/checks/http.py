@@ -124,7 +124,7 @@ CHECK_TYPE = CheckType(
         CheckField("method"),
         CheckField("header", "header"),
         CheckField("body"),
-        CheckField("disable_redirects", "bool"),
+        CheckField("disable_redirects", "bool", http_names=("disable_redirects",)),
         *TLS_FIELDS,
     ),
 )

@@ -68,5 +68,9 @@ CHECK_TYPE = CheckType(
     key="tcp",
     type_name="tcp",
     create=TcpRunner,
-    fields=(CheckField("tcp"), CheckField("tcp_use_tls", "bool"), *TLS_FIELDS),
+    fields=(
+        CheckField("tcp"),
+        CheckField("tcp_use_tls", "bool", http_names=("tcp_use_tls",)),
+        *TLS_FIELDS,
+    ),
 )
