@@ -93,10 +93,15 @@ def share(value: Any, path: str) -> int | float:
     return int(nearest) if nearest == int(nearest) else nearest
 
 
-def duration(value: Any, path: str) -> str:
-    """Return the duration as text, or "" if it is 0. Numbers are nanoseconds."""
+def nanoseconds(value: Any, path: str) -> int:
+    """Read a duration: a text with a unit, or a number of nanoseconds."""
     value = _single(value)
-    length_ns = parse_duration(value) if isinstance(value, str) else integer(value, path)
+    return parse_duration(value) if isinstance(value, str) else integer(value, path)
+
+
+def duration(value: Any, path: str) -> str:
+    """Return the duration as text, or "" if it is 0."""
+    length_ns = nanoseconds(value, path)
     return format_duration(length_ns) if length_ns else ""
 
 
@@ -110,18 +115,25 @@ def _object(value: Any, path: str) -> dict[str, Any]:
 def anything(value: Any, path: str) -> Any:
     """Accept any value.
 
-    A list with one item becomes that item, here and in nested maps. Raise `ValueError` for numbers
-    over 64 bits.
+    A list with one object, as HCL writes a block, becomes that object, here and in nested maps.
+    Raise `ValueError` for numbers over 64 bits.
     """
-    if isinstance(value, list) and len(value) == 1:
+    if _is_block(value):
         value = _without_lists_of_one(value[0])
     _validate_numbers(value, path)
     return value
 
 
+def _is_block(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 1 and isinstance(value[0], dict)
+
+
 def _without_lists_of_one(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _without_lists_of_one(_single(item)) for key, item in value.items()}
+        return {
+            key: _without_lists_of_one(item[0] if _is_block(item) else item)
+            for key, item in value.items()
+        }
     if isinstance(value, list):
         return [_without_lists_of_one(item) for item in value]
     return value
@@ -149,7 +161,9 @@ _LEAVES: Final[Mapping[str, Callable[[Any, str], Any]]] = {
     "bool": flag,
     "int": integer,
     "uint": lambda value, path: integer(value, path, 0, _U32_MAX),
+    "limit": lambda value, path: integer(value, path, 0, _U32_MAX),  # 0 differs from "not set"
     "share": share,
+    "nanoseconds": nanoseconds,
     "duration": duration,
     "any": anything,
 }
@@ -158,7 +172,9 @@ _SCHEMAS: Final[Mapping[str, dict[str, Any]]] = {
     "bool": {"type": "boolean"},
     "int": {"type": "integer", "minimum": -_I64_MAX, "maximum": _I64_MAX},
     "uint": {"type": "integer", "minimum": 0, "maximum": _U32_MAX},
+    "limit": {"type": "integer", "minimum": 0, "maximum": _U32_MAX},
     "share": {"type": "number"},
+    "nanoseconds": {"oneOf": [DURATION, {"type": "integer"}]},
     "duration": {"oneOf": [DURATION, {"type": "integer"}]},
     "any": {},
 }
@@ -204,7 +220,7 @@ def read_settings(kind: str, given: Mapping[str, Any], path: str) -> dict[str, A
         if value is not None:
             value = _read_field(field, value, f"{path}{name}")
             is_object = field.kind in SETTINGS and not field.many
-            if value or is_object or field.is_always_shown:
+            if value or is_object or field.is_always_shown or field.kind == "limit":
                 found[field.name] = value
         elif field.is_always_shown:
             found[field.name] = _unset(field)

@@ -9,6 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
+from registry.config.definition_reader import read_check
 from registry.state.mesh.entries import ENTRY_KINDS
 from registry.testing.in_process import agent_in_process
 from registry.values import catalog
@@ -297,3 +298,30 @@ async def test_a_configuration_entry(client: httpx.AsyncClient, kind: str) -> No
     assert await call(client, f"GET /v1/config/{kind}") == [shown]
     assert await call(client, delete, cas=str(index)) is True
     assert await call(client, f"GET /v1/config/{kind}") == []
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"Kind": "proxy-defaults", "Config": {"tags": ["one"]}, "AccessLogs": {"Enabled": True}},
+        {"Kind": "service-defaults", "TransparentProxy": {}, "MutualTLSMode": "strict"},
+        {
+            "Kind": "service-defaults",
+            "UpstreamConfig": {
+                "Defaults": {"PassiveHealthCheck": {"Interval": 5, "EnforcingConsecutive5xx": 0}}
+            },
+        },
+        {"Kind": "service-resolver", "Failover": {"*": {"Targets": [{"Datacenter": "dc2"}]}}},
+    ],
+)
+async def test_later_settings_of_entries(client: httpx.AsyncClient, settings: Any) -> None:
+    await call(client, "PUT /v1/config", {"Name": "global", **settings})
+    assert_has(await call(client, f"GET /v1/config/{settings['Kind']}/global"), settings)
+
+
+@pytest.mark.parametrize(
+    "name", ["tcp_use_tls", "grpc_use_tls", "h2ping_use_tls", "disable_redirects"]
+)
+@pytest.mark.parametrize("value", [True, False])
+def test_a_body_may_spell_later_fields_of_checks_like_a_file(name: str, value: bool) -> None:
+    assert getattr(read_check({name: value}, source="http"), name) is value

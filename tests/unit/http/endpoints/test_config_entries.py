@@ -174,7 +174,7 @@ async def test_bodies_are_normalized(
         (None, None),
         ({}, {}),
         ({"a": 1, "b": {"c": ["d"]}}, {"a": 1, "b": {"c": ["d"]}}),
-        ({"a": [{"b": ["c"]}], "d": [1, 2]}, {"a": {"b": "c"}, "d": [1, 2]}),
+        ({"a": [{"b": ["c"]}], "d": [1, 2]}, {"a": {"b": ["c"]}, "d": [1, 2]}),
     ],
 )
 async def test_proxy_defaults(api: Handlers, config: Any, shown: Any) -> None:
