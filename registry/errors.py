@@ -6,7 +6,7 @@ libraries are translated where they enter. `registry.http.errors` maps errors to
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from registry.urls import with_shown_urls
@@ -253,6 +253,24 @@ class NewerFormat(StorageError):
 
 #: A mistake may quote a request, and escaping takes a microsecond for each character.
 _LINE_CHARACTERS_MAX = 8192
+
+
+def closest_name(name: str, known: Iterable[str]) -> str:
+    """Return the known name that `name` probably misspells, or "". Case, _ and - do not count."""
+    import difflib  # late: only errors need it
+
+    def folded(text: str) -> str:
+        return text.casefold().replace("_", "").replace("-", "")
+
+    names = {folded(each): each for each in known}
+    return next(
+        (names[each] for each in difflib.get_close_matches(folded(name), names, 1, 0.7)), ""
+    )
+
+
+def did_you_mean(name: str) -> str:
+    """Return the end of an error message that suggests `name`; "" for ""."""
+    return f"; did you mean {name}?" if name else ""
 
 
 def _one_line(text: str) -> str:

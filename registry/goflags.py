@@ -14,7 +14,7 @@ import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from registry.errors import ConfigError
+from registry.errors import ConfigError, closest_name, did_you_mean
 
 #: The values that Go's `strconv.ParseBool` accepts.
 BOOLEANS = {
@@ -153,7 +153,8 @@ def parse_flags(
         if flag is None:
             if name in ("h", "help"):
                 raise HelpWanted
-            raise FlagError(f"flag provided but not defined: -{name}")
+            hint = did_you_mean(closest_name(name, (f"-{each}" for each in table)))
+            raise FlagError(f"flag provided but not defined: -{name}{hint}")
         if not has_value:
             if flag.is_switch:
                 value = "true"

@@ -29,7 +29,13 @@ from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.facade import AgentFacade, Backend, Membership
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
-from registry.agent.gossip.joining import join_at_start, join_plans, keep_joining, stay_joined
+from registry.agent.gossip.joining import (
+    JoinPlan,
+    join_at_start,
+    join_plans,
+    keep_joining,
+    stay_joined,
+)
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.identity import node_id, server_id
@@ -336,8 +342,7 @@ class AgentNode:
 
                     tasks.append(group.create_task(RemoteExec(facade).run()))
                 watches.replace(loaded.watches)
-                await self._join_at_start(pools)
-                lan, wan = join_plans(config, self.plugins.discovery_providers)
+                lan, wan = await self._join_at_start(pools)
                 joins = (
                     group.create_task(stay_joined(pools, lan, pools.missing_servers.noticed)),
                     group.create_task(keep_joining(pools, wan)),
@@ -401,18 +406,20 @@ class AgentNode:
             why = str(problem) or "not done in time"
             logger.warning("could not leave gracefully: error=%s", why)
 
-    async def _join_at_start(self, membership: Membership) -> None:
-        """Join the agents of `start_join`. A stop signal ends the wait."""
+    async def _join_at_start(self, membership: Membership) -> Sequence[JoinPlan]:
+        """Join the agents of `start_join`, and return the plans from now on.
+
+        A stop signal ends the wait.
+        """
+        plans = join_plans(self.config, self.plugins.discovery_providers)
         async with asyncio.TaskGroup() as group:
             stopping = group.create_task(self._stopping.wait())
-            joining = [
-                group.create_task(join_at_start(membership, plan))
-                for plan in join_plans(self.config, self.plugins.discovery_providers)
-            ]
+            joining = [group.create_task(join_at_start(membership, plan)) for plan in plans]
             joined = group.create_task(asyncio.wait(joining))
             await asyncio.wait((stopping, joined), return_when=asyncio.FIRST_COMPLETED)
             for task in (stopping, joined, *joining):
                 task.cancel()
+        return plans if self._stopping.is_set() else [task.result() for task in joining]
 
     def _coordinates(self, backend: Backend, pools: Pools) -> CoordinateSync:
         config = self.config

@@ -13,14 +13,17 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, Literal, NamedTuple, TypeAlias
 
-from registry.config.key_table import ROOT, Key
+from registry.config.key_table import KEYS, ROOT, Key
 from registry.config.mistakes import KeyProblem, Mistakes
+from registry.errors import closest_name, did_you_mean
 from registry.values.absent_features import absence_reason, is_absent
 from registry.values.durations import parse_duration
 
 DefinitionOrigin = Literal["file", "http"]
 #: A text names a plain kind, as in `registry.config.key_table` and `hooks.CheckField`.
 ValueKind: TypeAlias = "str | ListKind | MapKind | ObjectKind"
+#: Like Consul, files take a list of one value for these.
+_SCALARS = ("string", "bool", "int", "uint", "float")
 
 
 class ListKind(NamedTuple):
@@ -72,6 +75,8 @@ def read_value(kind: ValueKind, path: str, value: Any, source: DefinitionOrigin 
         case "header":
             lines = read_value(MapKind("strings"), path, value, source)
             return {name: list(each) for name, each in lines.items()}
+        case str() if source == "file" and kind in _SCALARS and _is_list_of_one(value):
+            return readers[kind](path, value[0])
         case str():
             return readers[kind](path, value)
         case MapKind():
@@ -106,11 +111,22 @@ def _read_members(
             if (kind.is_lenient and is_http) or (not kind.is_mesh and is_absent(written, item)):
                 continue
             reason = f'json: unknown field "{written}"' if is_http else f"invalid config key {path}"
-            raise KeyProblem(path, reason + absence_reason(written))
+            hint = absence_reason(written) or ("" if is_http else _member_hint(kind, written))
+            raise KeyProblem(path, reason + hint)
         if item is not None:
             found[member.target] = read_value(member.kind, path, item, source)
     found.pop("", None)
     return found
+
+
+def _is_list_of_one(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 1
+
+
+def _member_hint(kind: ObjectKind, written: str) -> str:
+    members = kind.by_name["file"]
+    name = closest_name(written, members)
+    return did_you_mean(name and members[name].file[0])
 
 
 def _plain(value: Any) -> Any:
@@ -175,9 +191,20 @@ def _keys_below(key: Key, path: str, value: Any, found: Mistakes) -> Iterator[tu
         name = written.casefold()
         if name not in key.members:
             unknown = _below(path, written)
-            found.add(KeyProblem(unknown, f"invalid config key {unknown}"))
+            found.add(KeyProblem(unknown, f"invalid config key {unknown}{_key_hint(key, name)}"))
         elif item is not None:
             yield name, key.members[name], item
+
+
+def _key_hint(section: Key, name: str) -> str:
+    """Suggest the key that `name` means: at another depth, spelled alike, or in another section."""
+    same = [
+        path for path, key in KEYS.items() if key.use == "core" and f".{path}".endswith(f".{name}")
+    ]
+    moved = [path for path in same if path == name or path.startswith(section.path)]
+    sibling = closest_name(name, section.members)
+    alike = [section.members[sibling].path] if sibling else []
+    return did_you_mean(next(iter(moved + alike + same), ""))
 
 
 def _key_value(key: Key, path: str, value: Any) -> Any:
@@ -287,7 +314,11 @@ def _object(path: str, value: Any) -> Mapping[str, Any]:
     if isinstance(value, (list, tuple)) and len(value) <= 1:
         value = value[0] if value else {}
     if not isinstance(value, Mapping):
-        raise KeyProblem(path, f"'{path}' expected a map, got '{_names(value).go_kind}'")
+        is_repeated = isinstance(value, list) and len(value) > 1 and isinstance(value[0], Mapping)
+        hint = "; a file may have this block only once" if is_repeated else ""
+        if is_repeated and path.rpartition(".")[2] in ("service", "check"):
+            hint += f", but any number of `{path.rpartition('.')[2]}s` blocks"
+        raise KeyProblem(path, f"'{path}' expected a map, got '{_names(value).go_kind}'{hint}")
     return value
 
 
@@ -298,7 +329,7 @@ _FILE_READERS: dict[str, Callable[[str, Any], Any]] = {
     "uint": partial(_integer, "uint"),
     "float": _float,
     "duration": _duration,
-    "strings": lambda path, value: tuple(read_value(ListKind("string"), path, value)),
+    "strings": lambda path, value: tuple(read_value(ListKind("string", "skipped"), path, value)),
     "map": partial(read_value, MapKind("string")),
     "opens": partial(read_value, ListKind("open")),
     "list": _list,

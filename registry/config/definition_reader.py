@@ -14,7 +14,7 @@ what check types declare. An unknown member or a value of the wrong type raises 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache, partial
 from itertools import chain
 from typing import Any, cast
@@ -35,6 +35,7 @@ from registry.config.decoding import (
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.key_table import kind_of
 from registry.config.mistakes import KeyProblem
+from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
 from registry.state.mesh.settings import SETTINGS
 from registry.values.api_names import spelled
@@ -196,7 +197,9 @@ WATCH_FIELDS |= {"tag": WATCH_FIELDS["tags"], "passingonly": WATCH_FIELDS["passi
 _BUILT_IN_HANDLERS = ("args", "handler", "http_handler_config")
 
 
-def read_watch(mapping: Any, where: str = "watch", handlers: Iterable[str] = ()) -> WatchDefinition:
+def read_watch(
+    mapping: Any, where: str = "watch", handlers: Collection[str] = ()
+) -> WatchDefinition:
     """Return the watch that `mapping` defines in a file. Raises `KeyProblem` if it is invalid.
 
     `handlers` are the keys of watch handlers from plugins. Unlike services and checks, watches are
@@ -209,15 +212,14 @@ def read_watch(mapping: Any, where: str = "watch", handlers: Iterable[str] = ())
     if kind not in WATCH_TYPES:
         known = ", ".join(WATCH_TYPES)
         raise KeyProblem(where, f"{where}: unknown watch type {kind!r}; known: {known}")
+    _, required, optional = WATCH_TYPES[kind]
+    own = tuple(filter(None, ("datacenter", "token", required, *optional)))
+    _reject_unknown(where, given, (*own, "handler_type", *_BUILT_IN_HANDLERS, *handlers))
     values = _watch_handler(where, given, handlers)
     if isinstance(given.get("tag"), str):
         given["tag"] = [given["tag"]]
-    _, required, optional = WATCH_TYPES[kind]
-    for name in filter(None, ("datacenter", "token", required, *optional)):
+    for name in own:
         values |= _watch_field(name, f"{where}.{name}", given.pop(name, None))
-    if given:
-        names = " ".join(sorted(given))
-        raise KeyProblem(f"{where}.{min(given)}", f"{where}: Invalid parameters: [{names}]")
     if required and not values.get(required):
         raise KeyProblem(where, f"{where}: a watch of type {kind} needs a {required}")
     if values.get("service") and values.get("state"):
@@ -225,11 +227,20 @@ def read_watch(mapping: Any, where: str = "watch", handlers: Iterable[str] = ())
     return WatchDefinition(type=kind, **values)
 
 
+def _reject_unknown(where: str, given: Iterable[str], known: Collection[str]) -> None:
+    if unknown := sorted(set(given) - {name.casefold() for name in known}):
+        hint = did_you_mean(closest_name(unknown[0], known))
+        reason = f"{where}: Invalid parameters: [{' '.join(unknown)}]{hint}"
+        raise KeyProblem(f"{where}.{unknown[0]}", reason)
+
+
 def _watch_field(name: str, path: str, value: Any) -> dict[str, Any]:
     """Return the field that the member `name` sets, with its value; nothing for null."""
     field = WATCH_FIELDS.get(name)
     if field is None:
-        raise KeyProblem(path, f"invalid config key {path}")
+        of_http = (each.removeprefix("http_") for each in WATCH_FIELDS if each.startswith("http_"))
+        hint = did_you_mean(closest_name(name.removeprefix("http_"), of_http))
+        raise KeyProblem(path, f"invalid config key {path}{hint}")
     return {} if value is None else {field.name: read_value(kind_of(field), path, value)}
 
 

@@ -132,7 +132,7 @@ AGENT_FLAGS = (
     _flag("https-port", "HTTPS port. Default: off.", "ports.https"),
     _flag(
         "join",
-        "Address of an agent to join at the start; repeatable. The agent exits if it fails.",
+        "Like -retry-join, but the first attempt is part of the start.",
         "start_join",
     ),
     _flag("join-wan", "Like -join, for a server of another datacenter.", "start_join_wan"),

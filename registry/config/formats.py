@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, NoReturn
@@ -42,12 +43,17 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
 
 
 def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
-    """Read HCL 1. Text that starts with `{` is read as JSON, which is valid HCL.
+    """Read HCL 1. Text that starts with `{` is read as JSON, in which HCL allows last commas.
 
     Raises `ConfigError` that names file, line and column.
     """
     if text.lstrip().startswith("{"):
-        return load_json(path, text)
+        try:
+            return load_json(path, text)
+        except ConfigError:
+            with suppress(HclError):
+                return HclReader(text).read()
+            raise
     try:
         return HclReader(text).read()
     except HclError as error:

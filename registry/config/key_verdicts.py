@@ -175,6 +175,9 @@ no effect: client agents use blocking queries, which give the same answers as Co
     use_streaming_backend  bool
 no effect: each kind of call to a server has its own time limit
     limits.rpc_client_timeout  duration
+no effect: a client that is too slow to send or to read is disconnected, whatever the total time
+    http_config.read_timeout  duration
+    http_config.write_timeout  duration
 no effect: the cache of this agent has no such limits
     cache.entry_fetch_max_burst  int
     cache.entry_fetch_rate  float

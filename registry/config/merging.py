@@ -71,6 +71,15 @@ def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
     return msgspec.structs.replace(base, **changes)
 
 
+def with_field_of(base: StructT, other: StructT, path: str) -> StructT:
+    """Return `base` with the value that `other` has in the field at this dotted path."""
+    name, _, below = path.partition(".")
+    value = getattr(other, name)
+    if below:
+        value = with_field_of(getattr(base, name), value, below)
+    return msgspec.structs.replace(base, **{name: value})
+
+
 def named_section(hint: Any) -> type[msgspec.Struct] | None:
     """Return `S` if the annotation is `dict[str, S]` and `S` is a struct."""
     item: Any = get_args(hint)[1] if get_origin(hint) is dict else None

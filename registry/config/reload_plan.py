@@ -10,12 +10,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 import msgspec
-from msgspec.structs import replace
 
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.key_table import KEYS
 from registry.config.loading import LoadedConfig
-from registry.config.merging import StructT, flattened, key_name
+from registry.config.merging import flattened, key_name, with_field_of
 from registry.config.settling import OWN_ADDRESSES
 from registry.config.values import AgentConfig
 from registry.urls import with_shown_urls
@@ -76,16 +75,8 @@ def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
 def reloaded_config(old: AgentConfig, new: AgentConfig) -> AgentConfig:
     """Return `old` with the reloadable keys of `new`: the configuration until the next restart."""
     for path in RELOADABLE:
-        old = _with_key_of(old, new, path.split("."))
+        old = with_field_of(old, new, path)
     return old
-
-
-def _with_key_of(old: StructT, new: StructT, names: list[str]) -> StructT:
-    first, *rest = names
-    value = getattr(new, first)
-    if rest:
-        value = _with_key_of(getattr(old, first), value, rest)
-    return replace(old, **{first: value})
 
 
 def _by_id(definitions: Sequence[ServiceDefinition | CheckDefinition]) -> dict[str, Any]:

@@ -265,21 +265,21 @@ def _held_features(config: AgentConfig) -> _Errors:
 
 
 def _times(config: AgentConfig) -> _Errors:
-    for key, time_ns in _values(config, "reconnect_timeout", "reconnect_timeout_wan"):
-        if time_ns < RECONNECT_TIMEOUT_NS_MIN:
-            yield key, f"{key} must be >= 8h"
-    for key, time_ns in _values(config, "default_query_time", "max_query_time", "session_ttl_min"):
+    keys = ("default_query_time", "max_query_time", "session_ttl_min")
+    for key, time_ns in _values(config, *keys, "reconnect_timeout", "reconnect_timeout_wan"):
         if time_ns < 0:
             yield key, f"{key} cannot be negative"
 
 
 def _choices(config: AgentConfig) -> _Errors:
-    policies = ("allow", "deny")
+    policies, strategy = ("allow", "deny"), config.dns_config.recursor_strategy
+    facility = config.syslog_facility.upper() if config.enable_syslog else ""
     for key, value, choices in (
         ("acl.default_policy", config.acl.default_policy, policies),
         ("acl.mode", config.acl.mode, ("enforce", "observe")),
         ("acl.down_policy", config.acl.down_policy, (*policies, "extend-cache", "async-cache")),
-        ("syslog_facility", config.syslog_facility.upper(), SYSLOG_FACILITIES),
+        ("syslog_facility", facility, ("", *SYSLOG_FACILITIES)),
+        ("dns_config.recursor_strategy", strategy, ("", "sequential", "random")),
     ):
         if value not in choices:
             yield key, f"{key}: {value!r} is not one of {', '.join(filter(None, choices))}"
@@ -316,13 +316,6 @@ def _socket_mode(config: AgentConfig) -> _Errors:
     mode = config.unix_sockets.mode
     if mode and re.fullmatch(r"0?o?[0-7]{1,4}", mode) is None:
         yield "unix_sockets.mode", f"unix_sockets.mode: {mode!r} is not octal"
-
-
-def _limits(config: AgentConfig) -> _Errors:
-    keys = ("limits.https_handshake_timeout", "limits.rpc_handshake_timeout")
-    for key, time_ns in _values(config, *keys):
-        if time_ns <= 0:
-            yield key, f"{key} must be above zero"
 
 
 def _log_level(config: AgentConfig) -> _Errors:
@@ -376,8 +369,6 @@ _RULES: tuple[_Rule, ...] = (
     partial(_at_least, "dns_config.udp_answer_limit", 0),
     partial(_at_least, "dns_config.a_record_limit", 0),
     partial(_at_least, "check_output_max_size", 1),
-    partial(_at_least, "retry_max", 0),
-    partial(_at_least, "retry_max_wan", 0),
     partial(_at_least, "storage_cache_mb", 4),
     partial(_at_least, "feature_level_max", 0),
     _held_features,
@@ -394,7 +385,6 @@ _RULES: tuple[_Rule, ...] = (
     version_errors,
     tls_errors,
     auto_encrypt_errors,
-    _limits,
     _audit,
     _log_level,
     _domains,
@@ -410,6 +400,9 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
     if config.acl.enabled and config.acl.tokens.initial_management and not is_primary:
         key = "acl.tokens.initial_management"
         yield f"without effect: {key}: only servers of the primary datacenter use it"
+    for key, time_ns in _values(config, "reconnect_timeout", "reconnect_timeout_wan"):
+        if time_ns < RECONNECT_TIMEOUT_NS_MIN:
+            yield f"{key} is below 8h: a server that is down for longer is removed from the cluster"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
     if held := config.feature_level_max:

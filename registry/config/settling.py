@@ -9,13 +9,14 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
-from registry.config.merging import merged, overlaid
+from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import config_warnings, validate_config
 from registry.config.values import DEV_TIMING, Addresses, AgentConfig
@@ -33,6 +34,17 @@ OWN_ADDRESSES = {
     "wan_ipv4": "advertise_addr_wan_ipv4",
     "wan_ipv6": "advertise_addr_wan_ipv6",
 }
+#: Fields in which 0 stands for the default, as in Consul.
+_ZERO_IS_DEFAULT = (
+    *("performance.raft_multiplier", "protocol", "raft_protocol"),
+    *("raft_snapshot_interval_ns", "raft_snapshot_threshold", "raft_trailing_logs"),
+    *("reconnect_timeout_ns", "reconnect_timeout_wan_ns"),
+)
+#: Fields in which 0 turns a time limit off in Consul.
+_ALWAYS_LIMITED = (
+    *("limits.https_handshake_timeout_ns", "limits.rpc_handshake_timeout_ns"),
+    *("http_config.idle_timeout_ns", "http_config.read_header_timeout_ns"),
+)
 
 
 class HostFacts(msgspec.Struct, frozen=True):
@@ -58,6 +70,14 @@ def settle(
             if values.get("limits", {}).get(name, 0) > most:
                 reason = "one entry of the replicated log holds no more"
                 warnings.append(f"limits.{name} is lowered to {most} bytes: {reason}")
+    for path in _ZERO_IS_DEFAULT:
+        if attrgetter(path)(config) == 0:
+            config = with_field_of(config, base, path)
+    for path in _ALWAYS_LIMITED:
+        if attrgetter(path)(config) <= 0:
+            config = with_field_of(config, base, path)
+            reason = "this time limit cannot be turned off, so its default applies"
+            warnings.append(f"without effect: {path.removesuffix('_ns')}: {reason}")
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
@@ -174,8 +194,12 @@ def _with_addresses(
         advertise_addr_ipv4=of_family("advertise_addr_ipv4", lan, 4),
         advertise_addr_ipv6=of_family("advertise_addr_ipv6", lan, 6),
         advertise_addr_wan_ipv4=of_family("advertise_addr_wan_ipv4", wan, 4),
-        # Consul reads the LAN key here, too.
-        advertise_addr_wan_ipv6=of_family("advertise_addr_ipv6", wan, 6),
+        # Consul 1.8 reads the LAN key here, too.
+        advertise_addr_wan_ipv6=of_family(
+            "advertise_addr_wan_ipv6" if config.advertise_addr_wan_ipv6 else "advertise_addr_ipv6",
+            wan,
+            6,
+        ),
     )
     own = {tag: ip for tag, field in OWN_ADDRESSES.items() if (ip := getattr(config, field))}
     return replace(config, tagged_addresses=config.tagged_addresses | own)

@@ -158,6 +158,7 @@ class DnsConfig(Struct, frozen=True):
     max_stale_ns: int = 87600 * HOUR
     node_ttl_ns: int = 0
     only_passing: bool = False
+    recursor_strategy: str = "sequential"  # or "random"
     recursor_timeout_ns: int = 2 * SECOND
     service_ttl_ns: dict[str, int] = field(default_factory=dict)
     udp_answer_limit: int = 3
@@ -195,6 +196,10 @@ class HttpConfig(Struct, frozen=True):
         default_factory=dict
     )
     use_cache: Annotated[bool, flat("HTTPUseCache")] = True
+    #: Of the request line and all headers; 0 or less: `registry.values.limits.HEAD`.
+    max_header_bytes: Annotated[int, flat("HTTPMaxHeaderBytes")] = 0
+    read_header_timeout_ns: int = 10 * SECOND
+    idle_timeout_ns: int = 120 * SECOND
 
 
 class LimitsConfig(Struct, frozen=True):
@@ -356,8 +361,7 @@ class AgentConfig(Struct, frozen=True):
     advertise_addr_ipv6: str = ""
     advertise_addr_wan: Annotated[str, flat("AdvertiseAddrWAN")] = "127.0.0.1"
     advertise_addr_wan_ipv4: str = ""
-    #: Consul documents this key but rejects it, and uses `advertise_addr_ipv6` in its place.
-    advertise_addr_wan_ipv6: Annotated[str, NO_KEY] = ""
+    advertise_addr_wan_ipv6: str = ""
     auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
     audit: Audit = Audit()
     autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()

@@ -1,9 +1,10 @@
-"""Forwards other names to the servers in `recursors`, in order, until one gives a final answer."""
+"""Forwards other names to the servers in `recursors`, in turn, until one gives a final answer."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -89,7 +90,10 @@ def _records(section: list[RRset], types: tuple[RdataType, ...]) -> list[Record]
 async def _first_answer(
     query: QueryMessage, rules: Rules, ask: Callable[..., Awaitable[Message]]
 ) -> Message | None:
-    for recursor in rules.recursors:
+    recursors = list(rules.recursors)
+    if rules.shuffles_recursors:
+        random.shuffle(recursors)
+    for recursor in recursors:
         try:
             async with AsyncExitStack() as held:
                 async with asyncio.timeout(rules.recursor_timeout_s):

@@ -35,6 +35,7 @@ class Rules:
     translate_wan: bool
     recursors: tuple[str, ...]
     recursor_timeout_s: float
+    shuffles_recursors: bool = False
     filtering: bool = False
 
     @classmethod
@@ -61,6 +62,7 @@ class Rules:
             translate_wan=config.translate_wan_addrs,
             recursors=config.recursors,
             recursor_timeout_s=given.recursor_timeout_ns / SECOND,
+            shuffles_recursors=given.recursor_strategy == "random",
             filtering=filtering,
         )
 

@@ -179,6 +179,7 @@ class ApiProtocol(asyncio.Protocol):
         self,
         limit: ConnectionLimit,
         deadlines: Deadlines,
+        head_limit: limits.Limit,
         turns: TurnQueue,
         memory: ClientMemory,
         admit: Callable[[asyncio.Transport], Accepted],
@@ -187,6 +188,7 @@ class ApiProtocol(asyncio.Protocol):
         **_: Any,
     ) -> None:
         self._limit, self._deadlines, self._turns = limit, deadlines, turns
+        self._head_limit = head_limit
         self._pipeline: RequestPipeline = config.loaded_app
         self._server, self._shared_memory, self._admit = server_state, memory, admit
         self._is_counted = False  # by `_limit`
@@ -348,8 +350,8 @@ class ApiProtocol(asyncio.Protocol):
             self._parse(data)
         except httptools.HttpParserError:
             self._reject(400, "400 Bad Request")
-        if self._head_bytes > limits.HEAD.maximum:  # the parser still collects one header
-            self._reject(431, str(limits.HEAD.error()))
+        if self._head_bytes > self._head_limit.maximum:  # the parser still collects one header
+            self._reject(431, str(self._head_limit.error()))
         if is_alone and len(self._queue) == 1 and not self._is_parsing and self._farewell is None:
             if "/" not in self._queue[0].headers.get("host", ""):  # only valid on a unix socket
                 self._queue[0].packet = data
@@ -437,8 +439,8 @@ class ApiProtocol(asyncio.Protocol):
         self._header_count += 1
         if self._header_count > limits.HEADERS.maximum:
             self._stop_parsing(431, limits.HEADERS)
-        if self._header_bytes > limits.HEAD.maximum:
-            self._stop_parsing(431, limits.HEAD)
+        if self._header_bytes > self._head_limit.maximum:
+            self._stop_parsing(431, self._head_limit)
         if self._receiving is not None:
             return  # a trailer must not become a header (RFC 9110, section 6.5.1)
         name, value = name.lower(), value.rstrip(b" \t")

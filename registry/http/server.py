@@ -33,6 +33,8 @@ from registry.http.tls import HttpsContext
 from registry.listener import Accepted, Listener, Port
 from registry.membership.addresses import format_address
 from registry.open_files import BACKLOG
+from registry.values import limits
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.http")
 
@@ -69,12 +71,22 @@ class HttpServer:
         configured = listening.configured_listeners(agent.config)
         self.listeners = configured if listeners is None else listeners
         self._sockets: OpenSockets = {} if sockets is None else sockets
-        self.deadlines = deadlines or Deadlines()
+        given = agent.config.http_config
+        self.deadlines = deadlines or Deadlines(
+            head_s=given.read_header_timeout_ns / SECOND, idle_s=given.idle_timeout_ns / SECOND
+        )
         self.limit = ConnectionLimit(agent.config.limits.http_max_conns_per_client)
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
         self._turns = TurnQueue()
         self.memory = ClientMemory()
-        self._protocol = partial(ApiProtocol, self.limit, self.deadlines, self._turns, self.memory)
+        self._protocol = partial(
+            ApiProtocol,
+            self.limit,
+            self.deadlines,
+            _head_limit(given.max_header_bytes),
+            self._turns,
+            self.memory,
+        )
         self._port = Port("HTTP", opening_per_address_max=self.limit.opening_max)
         self._uvicorn = _create_uvicorn(self.request_pipeline, partial(self._protocol, self._admit))
         #: The open connections, and the tasks of the requests in progress.
@@ -244,6 +256,13 @@ def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
     from registry.http.audit.pipeline import AuditedPipeline  # not needed for most starts
 
     return AuditedPipeline(agent, *build_routes(agent))
+
+
+def _head_limit(max_header_bytes: int) -> limits.Limit:
+    """Like Consul, always allow 4 KiB. So the cached responses to short packets need no check."""
+    if max_header_bytes <= 0:
+        return limits.HEAD
+    return limits.HEAD._replace(maximum=max(max_header_bytes, 4096))
 
 
 def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:

@@ -83,7 +83,11 @@ def dev(*arguments: str) -> list[str]:
             'invalid value "5" for flag -retry-interval: time: missing unit in duration "5"',
             id="duration of a flag",
         ),
-        pytest.param(["-server"], "data_dir cannot be empty", id="no data directory"),
+        pytest.param(
+            ["-server"],
+            "data_dir cannot be empty; set it, or give the agent -data-dir",
+            id="no data directory",
+        ),
         pytest.param(
             ["-bootstrap", "-bootstrap-expect=3", "-server", "-data-dir=d", "-bind=127.0.0.1"],
             "command line: 'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive",
@@ -115,7 +119,11 @@ def test_an_invalid_command_line_is_rejected(
             "a.json:2: 'ports.http' expected type 'int', got unconvertible type 'string'",
             id="type",
         ),
-        pytest.param('{"node_nam": "x"}', "a.json:1: invalid config key node_nam", id="key"),
+        pytest.param(
+            '{"node_nam": "x"}',
+            "a.json:1: invalid config key node_nam; did you mean node_name?",
+            id="key",
+        ),
         pytest.param(
             '{"check_update_interval": "5 minutes"}',
             'a.json:1: check_update_interval: invalid duration: "5 minutes": '
@@ -156,12 +164,11 @@ def test_a_used_port_is_reported(tmp_path: Path) -> None:
         )
 
 
-def test_a_failed_join_is_reported(tmp_path: Path) -> None:
+@pytest.mark.parametrize("flag", ["-join", "-retry-join"])
+def test_a_failed_join_is_reported(tmp_path: Path, flag: str) -> None:
     (port,) = free_ports(1)
-    line = refusal(*dev(f"-join=127.0.0.1:{port}"), cwd=tmp_path)
-    assert line.startswith(f"Failed to join 127.0.0.1: dial tcp 127.0.0.1:{port}: ")
     retry = ["-retry-interval=10ms", "-retry-max=2"]
-    status, output = run(*dev(f"-retry-join=127.0.0.1:{port}", *retry), cwd=tmp_path)
+    status, output = run(*dev(f"{flag}=127.0.0.1:{port}", *retry), cwd=tmp_path)
     assert status == 1
     assert output.count("Join cluster failed, will retry: cluster=LAN") == 2
     assert output.splitlines()[-1].startswith("==> max join retry exhausted, exiting: Failed")

@@ -1,7 +1,7 @@
 """Joins the agents that the configuration names: once at the start, or with retries.
 
-`start_join` needs running agents: if none answers, this agent exits. `retry_join` waits for the
-others. It retries every `retry_interval`, up to `retry_max` times (0: no limit), and more often
+`start_join` is tried before the start ends; if no agent answers, it counts as `retry_join`, which
+retries every `retry_interval`, up to `retry_max` times (0: no limit), and more often
 during the first interval (`retry_pauses`). One address that answers is enough, because gossip finds
 the other members. Host names are resolved, and discovery providers asked, for each attempt.
 
@@ -83,19 +83,18 @@ def join_plans(config: AgentConfig, providers: Providers = tuple) -> tuple[JoinP
     )
 
 
-async def join_at_start(membership: Membership, plan: JoinPlan) -> None:
-    """Join once. If no agent answers, raises `JoinFailed`, whose text names the remedy."""
+async def join_at_start(membership: Membership, plan: JoinPlan) -> JoinPlan:
+    """Join once, and return the plan for the time after the start."""
     if not plan.start:
-        return
+        return plan
     logger.info("Joining cluster...: cluster=%s", plan.pool)
-    try:
-        count = await join_any(membership, plan.start, wan=plan.wan, providers=plan.providers)
-    except JoinFailed as problem:
-        key = "retry_join_wan" if plan.wan else "retry_join"
-        raise JoinFailed(f"{problem}; start that agent first, or use {key} to wait") from problem
+    count, _ = await _join_all(membership, plan.start, plan.wan, plan.providers)
+    if not count:  # `keep_joining` tries again at once, and logs the reasons
+        return msgspec.structs.replace(plan, retry=plan.start + plan.retry)
     logger.info(
         "Join completed. Initial agents synced with: cluster=%s agents=%d", plan.pool, count
     )
+    return plan
 
 
 async def keep_joining(membership: Membership, plan: JoinPlan) -> None:
@@ -162,16 +161,6 @@ def retry_pauses(interval_s: float) -> Iterator[tuple[float, bool]]:
     yield interval_s - waited_s, True
     while True:
         yield interval_s, True
-
-
-async def join_any(
-    membership: Membership, addresses: Sequence[str], *, wan: bool, providers: Providers = tuple
-) -> int:
-    """Return how many agents answered. Raises `JoinFailed` with all reasons if none did."""
-    count, reasons = await _join_all(membership, addresses, wan, providers)
-    if not count:
-        raise JoinFailed("; ".join(reasons))
-    return count
 
 
 async def _join_all(

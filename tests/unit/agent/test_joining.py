@@ -12,7 +12,6 @@ import pytest
 from registry.agent.gossip.joining import (
     JoinFailed,
     JoinPlan,
-    join_any,
     join_at_start,
     join_plans,
     keep_joining,
@@ -77,12 +76,12 @@ def test_each_pool_has_its_own_settings() -> None:
 
 
 async def test_one_address_that_answers_is_enough() -> None:
-    assert await join_any(Pool("b", "c"), ["a", "b", "c"], wan=False) == 2
+    assert (await join_at_start(Pool("b"), plan(start=("a", "b", "c")))).retry == ()
 
 
 async def test_the_error_has_the_reason_for_every_address() -> None:
     with pytest.raises(JoinFailed) as failure:
-        await join_any(Pool(), ["a", "b"], wan=True)
+        await keep_joining(Pool(), plan("a", "b", most=1))
     assert "join a:" in str(failure.value)
     assert "join b:" in str(failure.value)
 
@@ -94,11 +93,10 @@ async def test_without_addresses_nothing_is_joined() -> None:
     assert pool.asked == []
 
 
-async def test_a_failed_start_names_the_remedy() -> None:
-    with pytest.raises(
-        JoinFailed, match=r"join a: connection refused; start .* retry_join to wait"
-    ):
-        await join_at_start(Pool(), plan(start=("a",)))
+async def test_only_a_failed_start_is_retried() -> None:
+    given = plan("b", start=("a",))
+    assert (await join_at_start(Pool(), given)).retry == ("a", "b")
+    assert await join_at_start(Pool("a"), given) == given
 
 
 async def test_retrying_ends_with_the_first_answer(caplog: pytest.LogCaptureFixture) -> None:

@@ -11,9 +11,6 @@ from registry.config.merging import flattened, named_section
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.values import DEV, AgentConfig
 
-#: A documented key that Consul rejects.
-REFUSED = "advertise_addr_wan_ipv6"
-
 
 def decode(mapping: dict[str, Any]) -> decoding.Decoded:
     mistakes = Mistakes()
@@ -50,7 +47,7 @@ def test_every_core_key_has_a_field() -> None:
 
 
 def test_every_field_has_a_key() -> None:
-    without_key = {"dev_mode", "has_min_quorum", "plugin_dirs", REFUSED}
+    without_key = {"dev_mode", "has_min_quorum", "plugin_dirs"}
     for path in fields_of(AgentConfig).keys() - without_key:
         assert path.removesuffix("_ns") in KEYS, path
 
@@ -101,8 +98,11 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
             "invalid config key audit.sink[f].x",
             id="in a map",
         ),
-        pytest.param({"DataDir": "x"}, "invalid config key DataDir", id="missing underscore"),
-        pytest.param({REFUSED: "::1"}, f"invalid config key {REFUSED}", id="rejected by Consul"),
+        pytest.param(
+            {"DataDir": "x"},
+            "invalid config key DataDir; did you mean data_dir?",
+            id="missing underscore",
+        ),
         pytest.param(
             {"server": "true"},
             "'server' expected type 'bool', got unconvertible type 'string'",
@@ -155,7 +155,7 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
         pytest.param({"ports": "x"}, "'ports' expected a map, got 'string'", id="object"),
         pytest.param(
             {"ports": [{}, {}]},
-            "'ports' expected a map, got 'slice'",
+            "'ports' expected a map, got 'slice'; a file may have this block only once",
             id="two blocks for one object",
         ),
         pytest.param(
@@ -178,7 +178,12 @@ def test_values(mapping: dict[str, Any], values: dict[str, Any]) -> None:
             "'services': source data must be an array or slice, got map",
             id="services",
         ),
-        pytest.param({"service": [{}, {}]}, "'service' expected a map, got 'slice'", id="service"),
+        pytest.param(
+            {"service": [{}, {}]},
+            "'service' expected a map, got 'slice'; a file may have this block only once, but any"
+            " number of `services` blocks",
+            id="service",
+        ),
         pytest.param({"checks": [1]}, "'checks[0]' expected a map, got 'float64'", id="check"),
         pytest.param(
             {"connect": {"enabled": 1}},

@@ -219,14 +219,18 @@ def test_checks_over_http(mapping: dict[str, Any], check: CheckDefinition) -> No
             id="type",
         ),
         pytest.param(
-            {"EnableTagOverride": True}, "invalid config key s.EnableTagOverride", id="camel case"
+            {"EnableTagOverride": True},
+            "invalid config key s.EnableTagOverride; did you mean enable_tag_override?",
+            id="camel case",
         ),
         pytest.param(
-            {"check": {"alias_srv": "x"}}, "invalid config key s.check.alias_srv", id="unknown"
+            {"check": {"alias_srv": "x"}},
+            "invalid config key s.check.alias_srv; did you mean alias_service?",
+            id="unknown",
         ),
         pytest.param(
             {"check": {"AliasService": "x"}},
-            "invalid config key s.check.AliasService",
+            "invalid config key s.check.AliasService; did you mean alias_service?",
             id="not an old name",
         ),
         pytest.param(
@@ -234,7 +238,7 @@ def test_checks_over_http(mapping: dict[str, Any], check: CheckDefinition) -> No
         ),
         pytest.param(
             {"check": {"script_args": ["x"]}},
-            "invalid config key s.check.script_args",
+            "invalid config key s.check.script_args; did you mean args?",
             id="old name in snake case",
         ),
         pytest.param(

@@ -34,7 +34,6 @@ def load(keys: dict[str, Any], directory: Path) -> LoadedConfig:
         ({"auto_encrypt": {"tls": True}}, "only be used on a client"),
         ({"auto_encrypt": {"allow_tls": True}} | CLIENT, "only be used on a server"),
         ({"auto_encrypt": {"tls": True}, "ca_file": ""} | CLIENT, "to verify the servers"),
-        ({"limits": {"https_handshake_timeout": "0s"}}, "must be above zero"),
     ],
 )
 def test_a_setting_that_cannot_work_is_refused(

@@ -73,6 +73,7 @@ SAMPLES: dict[str, Any] = {
     "advertise_addr_ipv6": "::7",
     "advertise_addr_wan": "10.0.0.7",
     "advertise_addr_wan_ipv4": "10.0.0.7",
+    "advertise_addr_wan_ipv6": "::7",
     "autopilot.cleanup_dead_servers": False,
     "bind_addr": "127.0.0.2",
     "check": {"name": "x", "ttl": "1s"},
@@ -80,6 +81,7 @@ SAMPLES: dict[str, Any] = {
     "client_addr": "127.0.0.2",
     "enable_agent_tls_for_checks": False,
     "dns_config.enable_additional_node_meta_txt": False,
+    "dns_config.recursor_strategy": "random",
     "feature_level_max": 4,
     "node_id": "11111111-2222-3333-4444-555555555555",
     "plugins.settings": {"x": {"y": 1}},
@@ -229,6 +231,11 @@ SHOWN_BY = {
     "unit/http/test_connections.py::test_a_client_over_its_connection_limit_gets_429": (
         "limits.http_max_conns_per_client"
     ),
+    "unit/http/test_connections.py::test_the_size_of_a_head_is_configurable": (
+        "http_config.max_header_bytes"
+    ),
+    "unit/http/test_connections.py::test_the_time_limits_of_heads_and_idle_connections_are_"
+    "configurable": "http_config.read_header_timeout http_config.idle_timeout",
     "unit/http/endpoints/test_endpoints.py::test_cached_reads_can_be_disabled": (
         "http_config.use_cache"
     ),

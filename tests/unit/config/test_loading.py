@@ -427,7 +427,9 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
             "Protocol version '1' too low. Must be in range: [2, 3]",
             id="protocol of the past",
         ),
-        pytest.param('reconnect_timeout = "1h"', "reconnect_timeout must be >= 8h", id="reconnect"),
+        pytest.param(
+            'reconnect_timeout = "-1h"', "reconnect_timeout cannot be negative", id="reconnect"
+        ),
         pytest.param(
             "autopilot { max_trailing_logs = -1 }",
             "max_trailing_logs cannot be -1. Must be greater than or equal to zero",
@@ -450,7 +452,11 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
             id="held feature",
         ),
         pytest.param('tls_min_version = "tls9"', "tls_min_version: 'tls9' is not one of", id="tls"),
-        pytest.param('syslog_facility = "x"', "syslog_facility: 'X' is not one of", id="syslog"),
+        pytest.param(
+            'enable_syslog = true syslog_facility = "x"',
+            "syslog_facility: 'X' is not one of",
+            id="syslog",
+        ),
         pytest.param(
             'telemetry { prefix_filter = [""] }', "Cannot have empty filter rule", id="filter"
         ),
@@ -1023,7 +1029,7 @@ def test_all_errors_in_all_files_are_reported_at_once(tmp_path: Path) -> None:
         load("-dev", f"-config-dir={tmp_path}", "-dns-port=70000")
     found = [str(problem).removeprefix(f"{tmp_path}/") for problem in caught.value.problems]
     assert [text.partition(": ")[::2] for text in found] == [
-        ("a.json:2", "invalid config key ports.htp"),
+        ("a.json:2", "invalid config key ports.htp; did you mean ports.http?"),
         ("a.json:3", "'ports.http' expected type 'int', got unconvertible type 'string'"),
         ("b.json:1", "invalid config key nope"),
         ("command line", "ports.dns: invalid port 70000"),

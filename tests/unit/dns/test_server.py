@@ -409,6 +409,17 @@ async def test_recursors_are_tried_in_order() -> None:
         assert second.asked[0].payload == 1400
 
 
+async def test_the_random_strategy_asks_each_recursor_first_at_times() -> None:
+    async with upstream() as (first, one), upstream() as (second, two):
+        config = AgentConfig(recursors=(one, two), dns_config=DnsConfig(recursor_strategy="random"))
+        async with serving(make_facade(config=config)) as running:
+            for _ in range(40):  # one of 2**39 runs asks only one of them
+                query = dns.message.make_query("host.example.com", "A")
+                await dns.asyncquery.udp(query, HOST, timeout=30, port=running.port)
+        assert first.asked
+        assert second.asked
+
+
 @pytest.mark.parametrize("rcode", [Rcode.SERVFAIL, Rcode.REFUSED])
 async def test_all_recursors_fail(rcode: Rcode) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:

@@ -317,6 +317,21 @@ async def test_connect_is_no_upgrade(server: HttpServer) -> None:
         assert await wire.ended()
 
 
+@pytest.mark.parametrize("most", [8192, 2 * HEAD.maximum])
+async def test_the_size_of_a_head_is_configurable(serve: Any, most: int) -> None:
+    server = await serve(config=config_of({"http_config": {"max_header_bytes": most}}))
+    for size, status in ((most - 100, 200), (most + 1, 431)):
+        async with connect(server.port) as wire:
+            head = PUT + b"Content-Length: 20000\r\nX-Pad: " + b"x" * size + b"\r\n\r\n"
+            assert (await wire.request(head + b"v" * 20_000)).status == status
+
+
+async def test_the_time_limits_of_heads_and_idle_connections_are_configurable(serve: Any) -> None:
+    keys = {"read_header_timeout": "3s", "idle_timeout": "4s"}
+    server = await serve(config=config_of({"http_config": keys}))
+    assert server.deadlines == Deadlines(head_s=3, idle_s=4)
+
+
 async def test_endless_headers_get_431(server: HttpServer) -> None:
     async with connect(server.port) as wire:
         await wire.send(b"GET / HTTP/1.1\r\n")
