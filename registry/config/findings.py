@@ -38,7 +38,8 @@ def of_warning(text: str, subject: str = "", place: str = "") -> Iterator[Findin
         _, keys, reason = text.split(": ", 2)
         yield from (Finding(Verdict.NO_EFFECT, key, reason, place) for key in keys.split(", "))
     else:
-        yield Finding(Verdict.WARNING, subject or re.split("[ :]", text)[0], text, place)
+        key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", text)[0]).lower()  # BootstrapExpect
+        yield Finding(Verdict.WARNING, subject or key, text, place)
 
 
 def file_and_line(place: str) -> tuple[str, int]:

@@ -109,7 +109,21 @@ no effect: servers do not hand out configuration; use auto_encrypt for certifica
     auto_config.dns_sans  strings
     auto_config.ip_sans  strings
     auto_config.authorization.enabled  bool
-    auto_config.authorization.static  open
+    auto_config.authorization.static.claim_assertions  strings
+    auto_config.authorization.static.allow_reuse  bool
+    auto_config.authorization.static.jwt_supported_algs  strings
+    auto_config.authorization.static.bound_audiences  strings
+    auto_config.authorization.static.claim_mappings  map
+    auto_config.authorization.static.list_claim_mappings  map
+    auto_config.authorization.static.oidc_discovery_url  string
+    auto_config.authorization.static.oidc_discovery_ca_cert  string
+    auto_config.authorization.static.jwks_url  string
+    auto_config.authorization.static.jwks_ca_cert  string
+    auto_config.authorization.static.jwt_validation_pub_keys  strings
+    auto_config.authorization.static.bound_issuer  string
+    auto_config.authorization.static.expiration_leeway  duration
+    auto_config.authorization.static.not_before_leeway  duration
+    auto_config.authorization.static.clock_skew_leeway  duration
 
 no effect: there is no link to HashiCorp's cloud
     cloud.auth_url  string

@@ -307,11 +307,6 @@ def _alt_domain(config: AgentConfig) -> _Errors:
         yield "alt_domain", f"alt_domain cannot start with {{{','.join(reserved)}}}"
 
 
-def _prefix_filter(config: AgentConfig) -> _Errors:
-    if "" in config.telemetry.prefix_filter:
-        yield "telemetry.prefix_filter", "Cannot have empty filter rule in prefix_filter"
-
-
 def _socket_mode(config: AgentConfig) -> _Errors:
     mode = config.unix_sockets.mode
     if mode and re.fullmatch(r"0?o?[0-7]{1,4}", mode) is None:
@@ -380,7 +375,6 @@ _RULES: tuple[_Rule, ...] = (
     _secrets,
     _networks,
     _alt_domain,
-    _prefix_filter,
     _socket_mode,
     version_errors,
     tls_errors,

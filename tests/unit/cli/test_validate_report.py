@@ -105,6 +105,11 @@ def test_what_this_host_lacks_is_named_but_valid(
     assert done.out.partition("Will fail on this host:")[2].count("a.json:1") == named
 
 
+def test_the_warning_of_a_rule_has_the_line_of_its_key(cli: RunCommand, directory: Path) -> None:
+    (directory / "c.hcl").write_text("server = true\nbootstrap_expect = 1")
+    assert "d/c.hcl:2   BootstrapExpect is set to 1" in cli("validate", "d").out
+
+
 def test_a_file_that_is_there_but_unusable_is_invalid(cli: RunCommand, tmp_path: Path) -> None:
     (tmp_path / "a.json").write_text(json.dumps(AGENT | {"ca_file": "a.json"}))
     assert "no certificates in PEM form" in cli("validate", "a.json").err

@@ -48,8 +48,12 @@ MANUAL = {
     "audit.": "enabled",
     "audit.sink.": """delivery_guarantee format mode path rotate_bytes rotate_duration
         rotate_max_files type""",
-    "auto_config.": """authorization.enabled authorization.static dns_sans enabled intro_token
+    "auto_config.": """authorization.enabled dns_sans enabled intro_token
         intro_token_file ip_sans server_addresses""",
+    "auto_config.authorization.static.": """bound_audiences bound_issuer claim_assertions
+        claim_mappings clock_skew_leeway expiration_leeway jwks_ca_cert jwks_url jwt_supported_algs
+        jwt_validation_pub_keys list_claim_mappings not_before_leeway oidc_discovery_ca_cert
+        oidc_discovery_url""",
     "auto_encrypt.": "allow_tls dns_san ip_san tls",
     "autopilot.": """cleanup_dead_servers disable_upgrade_migration last_contact_threshold
         max_trailing_logs min_quorum redundancy_zone_tag server_stabilization_time
@@ -132,6 +136,7 @@ def test_every_key_and_flag_of_the_manual_is_known() -> None:
         ('{"ports": {"http": 1,},}', "ports.http", 1, ""),
         ('advertise_addr_wan_ipv6 = "::7"', "advertise_addr_wan_ipv6", "::7", ""),
         ("performance { raft_multiplier = 0 }", "performance.raft_multiplier", 5, ""),
+        ('telemetry { prefix_filter = [""] }', "telemetry.prefix_filter", ("",), "telemetry."),
         ("protocol = 0", "protocol", 2, ""),
         ("raft_trailing_logs = 0", "raft_trailing_logs", 10240, ""),
         ("retry_max = -1", "retry_max", -1, ""),

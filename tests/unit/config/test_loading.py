@@ -458,9 +458,6 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
             id="syslog",
         ),
         pytest.param(
-            'telemetry { prefix_filter = [""] }', "Cannot have empty filter rule", id="filter"
-        ),
-        pytest.param(
             'unix_sockets { mode = "9" }', "unix_sockets.mode: '9' is not octal", id="socket mode"
         ),
         pytest.param('cert_file = "x"', "cert_file needs key_file", id="certificate without a key"),
