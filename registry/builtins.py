@@ -61,10 +61,14 @@ def registry_key_services() -> list[KeyService]:
 
 @hookimpl
 def registry_login_types() -> list[LoginType]:
+    from registry.server.login import kubernetes_type as kubernetes
     from registry.server.login.jwt_type import JwtLogin
 
     jwt = JwtLogin()
-    return [LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify)]
+    return [
+        LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify),
+        LoginType(name="kubernetes", value_names=kubernetes.value_names, verify=kubernetes.verify),
+    ]
 
 
 def _open_rocks(directory: Path) -> Store:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from registry.acl.rules import UNNAMED, AclRule
+from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
 from registry.errors import Decision, Need, PermissionDenied
 
 __all__ = ["ACCESSES", "ALL_RIGHTS", "NO_RIGHTS", "Decision", "Need", "Rights"]
@@ -25,7 +25,7 @@ _READ_WRITE: Final = ("read", "write")
 ACCESSES: Final[dict[str, tuple[str, ...]]] = {
     "key": ("read", "list", "write", "write-tree", "read-secret"),
     **dict.fromkeys(("service", "node", "session", "event", "query", "agent"), _READ_WRITE),
-    **dict.fromkeys(("intention", "operator", "keyring", "acl"), _READ_WRITE),
+    **dict.fromkeys(("intention", "operator", "keyring", "acl", *OPERATOR_PARTS), _READ_WRITE),
 }
 
 #: Level of a rule -> the accesses that it allows. A later level beats an earlier one.
@@ -92,6 +92,8 @@ class Rights:
         for rule in (*_implied_intentions(self.rules), *self.rules):  # the later rule wins
             by_resource.setdefault(rule.resource, []).append(rule)
         self._tables = {resource: _RuleTable(found) for resource, found in by_resource.items()}
+        if "operator" in self._tables:
+            self._tables = dict.fromkeys(OPERATOR_PARTS, self._tables["operator"]) | self._tables
 
     @property
     def observes(self) -> bool:

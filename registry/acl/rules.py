@@ -13,7 +13,11 @@ from registry.values.quote import quote
 
 #: Resources whose rules have a name or a prefix, and resources with one level.
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
-UNNAMED: Final = ("acl", "keyring", "operator")
+UNNAMED: Final = ("acl", "keyring", "operator", "mesh", "peering")
+#: Without a rule of their own, these follow the rule for `operator`.
+OPERATOR_PARTS: Final = ("mesh", "peering")
+#: Blocks that give no rights, as in Consul's community edition.
+IGNORED_BLOCKS: Final = ("namespace", "partition", "identity")
 
 #: Resource -> a further attribute of its rules, and the resource that this attribute controls.
 ATTRIBUTES: Final = {"service": ("intentions", "intention"), "key": ("secrets", "secret")}
@@ -57,6 +61,8 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
     for spelling, value in read_document(text).items():
         word = spelling.lower()
         resource = word.removesuffix("_prefix")
+        if word in OPERATOR_PARTS and str(value).lower() not in _USUAL_LEVELS:
+            continue  # older versions stored any value; see `operator_parts_error`
         if word in UNNAMED and value != "":
             rules.append(AclRule(word, "", False, _level(value, word, word), policy))
         elif resource in NAMED:
@@ -83,6 +89,16 @@ def rules_error(text: str, policy: str = "") -> str | None:
         parse_rules(text, policy, legacy=False)  # as in the first use, which then finds it cached
     except InvalidRules as error:
         return str(error)
+    return None
+
+
+def operator_parts_error(text: str) -> str | None:
+    """The error in the levels of `OPERATOR_PARTS`, or None. `rules_error` must accept the text."""
+    if any(word in text.lower() for word in OPERATOR_PARTS):
+        for spelling, value in read_document(text).items():
+            word = spelling.lower()
+            if word in OPERATOR_PARTS and str(value).lower() not in ("", *_USUAL_LEVELS):
+                return f"Invalid {word} policy: {quote(str(value))}"
     return None
 
 

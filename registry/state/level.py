@@ -10,6 +10,7 @@ the state with a command. The function checks the level.
     3   the times of changes are recorded (`times`); agents receive orders (`orders`)
     6   the cluster has an identity (`cluster`);
         reads have the index of their subject (`subjects`); checks follow changes of their service
+    7   access control has a read-only policy, more names and lifetimes, and keeps orders (`acl`)
 """
 
 from __future__ import annotations
@@ -22,12 +23,14 @@ from registry.state.access import (
 )
 from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL, Command, Transaction
 from registry.state.tables import u64_row
+from registry.state.topics import table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 
 _TABLE = STATE + encode_parts("level")
 LEVEL_KEY = _TABLE + b"state"
+LEVEL_TOPIC: Final = table_topic("level")
 
 SUBJECTS_LEVEL: Final = 6
 #: The named index that stands for all changes before the state had this level.
@@ -85,4 +88,5 @@ class RaiseLevel(Command, tag="state-level", frozen=True, kw_only=True):
             tx.mark_changed(SUBJECTS_SINCE)
         if not has_level(tx, self.to):
             tx.put(LEVEL_KEY, encode_u64(self.to))
+            tx.touch(LEVEL_TOPIC)
         return True

@@ -14,12 +14,10 @@ DEFAULT_SCOPE: Final = "default"
 
 _MESH: Final = "the service mesh is not part of this registry"
 _PEERING: Final = "cluster peering is not part of this registry"
-_TEMPLATES: Final = "templated policies are not part of this registry"
 
 #: Why a field is rejected, by its name in lower case without underscores.
 _REASONS: Final[Mapping[str, str]] = {
     "ai": "descriptions of AI services are not part of this registry",
-    "bindvars": _TEMPLATES,
     "exposedport": _MESH,
     "namespace": "Namespaces are a Consul Enterprise feature",
     "namespacerules": "Namespaces are a Consul Enterprise feature",
@@ -28,8 +26,6 @@ _REASONS: Final[Mapping[str, str]] = {
     "peername": _PEERING,
     "samenessgroup": "Sameness groups are a Consul Enterprise feature",
     "sessionname": "checks that follow a session are not part of this registry",
-    "templatedpolicies": _TEMPLATES,
-    "tokennameformat": "names of tokens are not part of this registry",
 }
 
 

@@ -10,6 +10,8 @@ from registry.values.bounds import TimeMs, Unsigned
 
 MANAGEMENT_POLICY_ID: Final = "00000000-0000-0000-0000-000000000001"
 MANAGEMENT_POLICY_NAME: Final = "global-management"
+READ_ONLY_POLICY_ID: Final = "00000000-0000-0000-0000-000000000002"
+READ_ONLY_POLICY_NAME: Final = "builtin/global-read-only"
 ANONYMOUS_ACCESSOR: Final = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_SECRET: Final = "anonymous"
 
@@ -38,6 +40,23 @@ class NodeIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     datacenter: str = ""
 
 
+class TemplateVariables(msgspec.Struct, frozen=True, omit_defaults=True):
+    name: str = ""
+
+
+class TemplatedPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The rights of a built-in template (`registry.acl.templates`) with its variables."""
+
+    template_name: str = ""
+    template_variables: TemplateVariables | None = None
+    datacenters: tuple[str, ...] = ()  # empty = all
+
+    @property
+    def variable(self) -> str:
+        """The only variable that templates have, or ""."""
+        return self.template_variables.name if self.template_variables else ""
+
+
 class Policy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A named text of rules."""
 
@@ -59,6 +78,7 @@ class AclRole(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     policies: tuple[AclLink, ...] = ()
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
+    templated_policies: tuple[TemplatedPolicy, ...] = ()
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
@@ -68,11 +88,13 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     accessor_id: str = ""
     secret_id: str = ""
+    name: str = ""  # a label; it need not be unique
     description: str = ""
     policies: tuple[AclLink, ...] = ()
     roles: tuple[AclLink, ...] = ()
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
+    templated_policies: tuple[TemplatedPolicy, ...] = ()
     local: bool = False  # valid only in the datacenter that stores it
     auth_method: str = ""  # the method whose login made the token
     expires_ms: TimeMs = 0  # 0 = never

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.values.acl import TemplateVariables
 from registry.values.bounds import Unsigned
 
 
@@ -16,6 +17,7 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     description: str = ""
     max_token_ttl_ns: int = 0  # 0 = the tokens never expire
     token_locality: str = ""  # "local", "global", or "" for local
+    token_name_format: str = ""  # may contain variables; "" = the tokens have no name
     config: str = "{}"  # a JSON object that only the type understands
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
@@ -25,13 +27,14 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class BindingRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Gives one role or identity to the logins whose claims match the selector."""
+    """Gives one role, policy or identity to the logins whose claims match the selector."""
 
     id: str = ""
     description: str = ""
     auth_method: str = ""
     selector: str = ""  # a filter expression; "" matches all logins
-    bind_type: str = ""  # "service", "node" or "role"
+    bind_type: str = ""  # "service", "node", "role", "policy" or "templated-policy"
     bind_name: str = ""  # may contain `${value.NAME}`
+    bind_vars: TemplateVariables | None = None  # of a templated policy; may contain the same
     create_index: Unsigned = 0
     modify_index: Unsigned = 0

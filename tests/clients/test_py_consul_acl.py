@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import consul
 import pytest
-from consul.exceptions import ACLPermissionDenied, BadRequest, ConsulException
+from consul.exceptions import ACLPermissionDenied, ConsulException
 
 from registry.testing.process import AgentProcess
 from support.issuer import Issuer
@@ -61,8 +61,8 @@ def test_roles(client: consul.Consul) -> None:
     assert roles.list() == [roles.read(role["ID"])] == [roles.read_by_name("ops")] == [role]
     assert "Policies" not in roles.update(role["ID"], "ops")
     assert roles.delete(role["ID"])
-    with pytest.raises(BadRequest, match="templated policies are not part of this registry"):
-        roles.create("dns", templated_policies=[{"builtin/dns": {}}])
+    node = roles.create("node", templated_policies=[{"builtin/node": {"Name": "a"}}])
+    assert node["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "a"}
 
 
 def test_login(client: consul.Consul) -> None:

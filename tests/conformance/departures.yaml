@@ -97,6 +97,100 @@
             CreateIndex: <index:1>
             ModifyIndex: <index:1>
 
+- what: The list of tokens has `SecretID`, which is `<hidden>` without acl write
+  why: Today's Consul has it, and newer clients use it
+  cases:
+    ay-create:
+      6:
+        expect: {status: 200, json: [{AccessorID: '${acc}', SecretID: <uuid>, Legacy: true, <more>: true}]}
+    al-login:
+      11: &listed
+        expect: {status: 200, json: [{AccessorID: '${id}', SecretID: <uuid>, <more>: true}]}
+    at-expiry-limits:
+      10: *listed
+    at-create-full:
+      5: *listed
+      6: *listed
+      7: *listed
+    at-rights:
+      4:
+        expect: {status: 200, json: [{AccessorID: '${none_id}', SecretID: <hidden>, <more>: true}]}
+
+- what: The list of auth methods has `MaxTokenTTL` and `TokenLocality`
+  why: Today's Consul has them
+  cases:
+    al-method:
+      3:
+        expect:
+          status: 200
+          json:
+          - {Name: '${p}', Type: jwt, DisplayName: dn, Description: d, MaxTokenTTL: 5m0s,
+            TokenLocality: global, CreateIndex: '<index:1>', ModifyIndex: '<index:1>'}
+
+- what: An unknown name of a policy is a 404, and its text ends with `ACL not found`
+  why: Today's clients read only a 404 as a missing policy
+  cases:
+    ap-create:
+      7:
+        expect: {status: 404, text: 'Requested policy does not exist: ACL not found'}
+
+- what: A token may expire later than in 24 hours
+  why: Today's Consul has no such limit
+  cases:
+    at-expiry-limits:
+      3:
+        expect: {status: 200, json: {ExpirationTime: <time>, <more>: true}}
+      8:
+        expect: {status: 200, json: {ExpirationTime: '2100-01-01T00:00:00Z', <more>: true}}
+
+- what: There is a second built-in policy, `builtin/global-read-only`, so the start of an id may fit both
+  why: Today's Consul has it
+  cases:
+    cla-token-short:
+      3:
+        cmd: acl token create -policy-id 00000000-0000-0000-0000-000000000001
+
+- what: Identities keep the order in which they were written, unless one occurs twice
+  why: Terraform would plan a change at each run
+  cases:
+    at-create-full:
+      4:
+        expect:
+          status: 200
+          json:
+            Policies: [{ID: '${a}', Name: '${p}-a'}, {ID: '${b}', Name: '${p}-b'}]
+            Roles: [{ID: '${r}', Name: '${p}-r'}]
+            ServiceIdentities: [{ServiceName: web}, {ServiceName: db, Datacenters: ['${dc}']}]
+            NodeIdentities: [{NodeName: n1, Datacenter: '${dc}'}]
+            CreateIndex: <index:4>
+            <more>: true
+    cla-token:
+      1:  # in the order that the next steps have recorded
+        cmd: acl token create -description d -policy-name global-management -service-identity db:dc1,dc2
+          -service-identity web -node-identity n:dc1
+
+- what: '`acl token update` keeps the policies, roles and identities for which it has no flag'
+  why: Today's Consul does; a new description must not remove all rights
+  cases:
+    cla-token:
+      5:
+        keep: '^(Description| )'
+        expect:
+          exit: 0
+          stdout: ['Description:      new', '   <uuid> - global-management', '   db (Datacenters: dc1, dc2)',
+            '   web (Datacenters: all)', '   n (Datacenter: dc1)']
+          stderr: []
+      6:
+        keep: '^ '
+        expect: &merged
+          exit: 0
+          stdout: ['   <uuid> - global-management', '   db (Datacenters: dc1, dc2)',
+            '   web (Datacenters: all)', '   api (Datacenters: all)', '   n (Datacenter: dc1)']
+          stderr: []
+      7:
+        keep: '^ '
+        expect: *merged
+
 - what: Commands warn when ACLs have filtered a list
   why: A short list must not look complete
   cases:

@@ -111,6 +111,21 @@ def test_global_writes_go_to_the_primary_and_come_back(world: World) -> None:
     ]
 
 
+def test_templated_policies_hold_in_their_datacenters(world: World) -> None:
+    reader = {"TemplateName": "builtin/nomad-client", "Datacenters": ["dc2", "dc3"]}
+    role = create(world[2], "role", Name="nomad", TemplatedPolicies=[reader])
+    wait_for_copy(world[2], role)
+    for rights in ({"TemplatedPolicies": [reader]}, {"Roles": [{"Name": "nomad"}]}):
+        token = create(world[1], "token", **rights)
+        wait_for_copy(world[1], token)
+        outcomes = [outcome(each, token["SecretID"], "GET /v1/agent/self") for each in world]
+        assert outcomes == ["Permission denied", "ok", "ok"]
+        for agent in world:
+            expanded = client(agent).get(f"/v1/acl/token/{token['AccessorID']}?expanded").json()
+            assert "key_prefix" in expanded["ExpandedPolicies"][0]["Rules"]
+            assert outcome(agent, ROOT, "GET /v1/acl/policy/name/builtin/global-read-only") == "ok"
+
+
 def test_a_revocation_ends_blocking_reads_in_all_datacenters(world: World) -> None:
     token = create(world[0], "token", Policies=MANAGEMENT)
     wait_for_copy(world[1], token)

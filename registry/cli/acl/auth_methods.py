@@ -33,8 +33,13 @@ _FLAGS = (
     Flag("display-name", "A name for user interfaces.", default=""),
     duration_flag("max-token-ttl", "Lifetime of the tokens from login. Default: unlimited"),
     Flag("token-locality", "Kind of these tokens: local or global. Default: local", default=""),
+    Flag(
+        "token-name-format",
+        "Name of these tokens; may use ${value.NAME}, ${auth_method_name} and ${auth_method_type}.",
+        default="",
+    ),
     *(
-        Flag(flag, f"{key} in the configuration of the type kubernetes, which needs a plugin.")
+        Flag(flag, f"{key} in the configuration of the type kubernetes.")
         for key, flag in KUBERNETES_FLAGS.items()
     ),
     *OUTPUT_FLAGS,
@@ -45,7 +50,7 @@ _NO_CONFIG = "Error loading configuration:"
 
 @command(
     "acl auth-method create [options] -name NAME -type TYPE",
-    Flag("type", "The type: jwt, or a type that a plugin adds.", default=""),
+    Flag("type", "The type: jwt, kubernetes, or a type that a plugin adds.", default=""),
     *_FLAGS,
 )
 def create(call: Invocation) -> None:
@@ -97,6 +102,7 @@ def _changed(call: Invocation, method: Fields) -> Fields:
         Description="description",
         MaxTokenTTL="max-token-ttl",
         TokenLocality="token-locality",
+        TokenNameFormat="token-name-format",
     )
     return method | given | {"Config": config}
 
@@ -113,7 +119,8 @@ def _config(argument: str) -> Fields:
 
 def _values(method: Fields) -> dict[str, object]:
     names = ("Type", "DisplayName", "Description", "MaxTokenTTL", "TokenLocality")
-    return {name: method.get(name, "" if name == "Description" else None) for name in names}
+    values = {name: method.get(name, "" if name == "Description" else None) for name in names}
+    return values | {"TokenNameFormat": method.get("TokenNameFormat")}
 
 
 def _lines(method: Fields, meta: Mapping[str, object]) -> list[str]:

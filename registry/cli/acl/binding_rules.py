@@ -15,14 +15,21 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import Invocation, command
-from registry.goflags import Flag
+from registry.goflags import Flag, pairs_flag
 
 METHOD = Flag("method", "Name of the auth method.", default="")
 
 _FLAGS = (
     DESCRIPTION,
-    Flag("bind-type", "service, node or role. Default: service", default="service"),
-    Flag("bind-name", "Name of the service, node or role; may use ${value.NAME}.", default=""),
+    Flag(
+        "bind-type",
+        "service, node, role, policy or templated-policy. Default: service",
+        default="service",
+    ),
+    Flag("bind-name", "Name of the thing to bind; may use ${value.NAME}.", default=""),
+    pairs_flag(
+        "bind-vars", "Variable of a templated policy; may use ${value.NAME}.", metavar="name=value"
+    ),
     Flag("selector", "Filter expression that a login must match. Default: all", default=""),
     *OUTPUT_FLAGS,
 )
@@ -30,7 +37,7 @@ _FLAGS = (
 
 @command("acl binding-rule create [options]", METHOD, *_FLAGS)
 def create(call: Invocation) -> None:
-    """Creates a binding rule, which gives an identity or a role to the tokens from login.
+    """Creates a binding rule, which gives an identity, role or policy to the tokens from login.
 
     $ registry acl binding-rule create -method ci -bind-type service -bind-name '${value.name}'
     """
@@ -73,12 +80,19 @@ def _changed(call: Invocation, rule: Fields) -> Fields:
         BindName="bind-name",
         Selector="selector",
     )
-    return {"BindType": call["bind-type"]} | rule | given
+    changed = {"BindType": call["bind-type"]} | rule | given
+    if call["bind-vars"]:
+        changed["BindVars"] = dict(call["bind-vars"])
+    elif changed["BindType"] != "templated-policy":
+        changed.pop("BindVars", None)
+    return changed
 
 
 def _lines(rule: Fields, meta: Mapping[str, object]) -> list[str]:
     names = ("ID", "AuthMethod", "Description", "BindType", "BindName", "Selector")
-    return labelled({**{name: rule[name] for name in names}, **meta})
+    values = {name: rule[name] for name in names}
+    variables = [f"- {name}: {value}" for name, value in rule.get("BindVars", {}).items()]
+    return [*labelled({**values, **meta}), *section("BindVars", variables)]
 
 
 def _entry_lines(rule: Fields, meta: Mapping[str, object]) -> list[str]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from registry.cli.acl.objects import POLICY, ROLE, AclObjectKind, Fields
 from registry.cli.acl.printing import section
+from registry.cli.acl.template_flags import VAR, given_templates, template_flags
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.goflags import Flag
 
@@ -19,24 +22,54 @@ ROLE_FLAGS = (
     Flag("role-id", "ID of a role, or a unique prefix of it; repeatable.", repeat=True),
     Flag("role-name", "Name of a role; repeatable.", repeat=True),
 )
+TEMPLATE_FLAGS = (*template_flags(), VAR)
+#: The flags for templated policies in updates.
+TEMPLATE_CHANGE_FLAGS = (
+    *template_flags("append-", "add"),
+    *template_flags("replace-", "use instead of the current ones"),
+    VAR,
+)
 
 
-def given_links(call: Invocation) -> dict[str, list[Fields]]:
-    """The links that the flags name, by their field in the API."""
+def given_links(call: Invocation, prefix: str = "") -> dict[str, list[Fields]]:
+    """The links that the flags with this prefix name, by their field in the API."""
+
+    def values(flag: str) -> list[str]:
+        return list(call.flags.values.get(prefix + flag, ()))
+
+    def references(kind: AclObjectKind) -> list[Fields]:
+        with fails_as(f"Error resolving {kind.noun} ID "):
+            by_id = [{"ID": kind.full_id(call, start)} for start in values(f"{kind.noun}-id")]
+        return [*({"Name": name} for name in values(f"{kind.noun}-name")), *by_id]
+
     links = {
-        "ServiceIdentities": [_service_identity(each) for each in call["service-identity"]],
-        "NodeIdentities": [_node_identity(each) for each in call["node-identity"]],
-        "Policies": _references(call, POLICY),
+        "ServiceIdentities": list(map(_service_identity, values("service-identity"))),
+        "NodeIdentities": list(map(_node_identity, values("node-identity"))),
+        "Policies": references(POLICY),
+        "Roles": references(ROLE),
     }
-    if "role-id" in call.flags.values:
-        links["Roles"] = _references(call, ROLE)
-    return links
+    return {name: found for name, found in links.items() if found}
 
 
-def _references(call: Invocation, kind: AclObjectKind) -> list[Fields]:
-    with fails_as(f"Error resolving {kind.noun} ID "):
-        by_id = [{"ID": kind.full_id(call, prefix)} for prefix in call[f"{kind.noun}-id"]]
-    return [*({"Name": name} for name in call[f"{kind.noun}-name"]), *by_id]
+def new_links(call: Invocation) -> dict[str, list[Fields]]:
+    """The links and templated policies of a new token or role."""
+    (templates,) = _templates(call, "")
+    return given_links(call) | ({"TemplatedPolicies": templates} if templates else {})
+
+
+def changed_templates(call: Invocation, owner: Fields) -> list[Fields]:
+    """The templated policies of a token or role after an update."""
+    added, replacing = _templates(call, "append-", "replace-")
+    if added and replacing:
+        raise CommandError("Cannot combine -append-templated-policy with -replace-templated-policy")
+    return replacing or [*owner.get("TemplatedPolicies", ()), *added]
+
+
+def _templates(call: Invocation, *prefixes: str) -> list[list[Fields]]:
+    names = [f"{prefix}templated-policy" for prefix in prefixes]
+    if call["var"] and not any(call[name] for name in names):
+        raise CommandError(f"-var needs -{' or -'.join(names)}")
+    return [given_templates(call, name, f"{name}-file") for name in names]
 
 
 def _service_identity(text: str) -> Fields:
@@ -69,19 +102,32 @@ def link_lines(owner: Fields) -> list[str]:
     return [
         *section("Policies", map(_reference_line, owner.get("Policies") or ())),
         *section("Roles", map(_reference_line, owner.get("Roles") or ())),
-        *section("Service Identities", map(_service_line, owner.get("ServiceIdentities") or ())),
-        *section("Node Identities", map(_node_line, owner.get("NodeIdentities") or ())),
+        *section("Service Identities", map(service_line, owner.get("ServiceIdentities") or ())),
+        *section("Node Identities", map(node_line, owner.get("NodeIdentities") or ())),
+        *section("Templated Policies", _template_lines(owner.get("TemplatedPolicies") or [])),
     ]
+
+
+def _template_lines(policies: list[Fields]) -> Iterator[str]:
+    for policy in policies:
+        yield policy["TemplateName"]
+        yield from (f"   {line}" for line in template_details(policy))
+
+
+def template_details(policy: Fields) -> list[str]:
+    name = policy.get("TemplateVariables", {}).get("Name")
+    datacenters = f"Datacenters: {', '.join(policy.get('Datacenters') or ['all'])}"
+    return [f"Name: {name}", datacenters] if name else [datacenters]
 
 
 def _reference_line(link: Fields) -> str:
     return f"{link['ID']} - {link['Name']}"
 
 
-def _service_line(identity: Fields) -> str:
+def service_line(identity: Fields) -> str:
     datacenters = ", ".join(identity.get("Datacenters") or ["all"])
     return f"{identity['ServiceName']} (Datacenters: {datacenters})"
 
 
-def _node_line(identity: Fields) -> str:
+def node_line(identity: Fields) -> str:
     return f"{identity['NodeName']} (Datacenter: {identity['Datacenter']})"

@@ -110,7 +110,10 @@ TOKEN = AclObjectKind(
 POLICY = AclObjectKind(
     "policy",
     "/v1/acl/policies",
-    aliases={"global-management": "00000000-0000-0000-0000-000000000001"},
+    aliases={
+        "global-management": "00000000-0000-0000-0000-000000000001",
+        "builtin/global-read-only": "00000000-0000-0000-0000-000000000002",
+    },
 )
 ROLE = AclObjectKind("role", "/v1/acl/roles")
 AUTH_METHOD = AclObjectKind("auth method", "/v1/acl/auth-methods", "Name")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from registry.cli.acl.objects import (
     DESCRIPTION,
@@ -18,6 +19,8 @@ from registry.cli.acl.objects import (
 )
 from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, fails_as
+from registry.cli.output import warn
+from registry.errors import InvalidRules
 from registry.goflags import Flag, switch
 
 POLICY_FLAGS = (
@@ -50,7 +53,7 @@ def create(call: Invocation) -> None:
     if call["from-token"]:
         token = read_text(call["from-token"], _NO_RULES)
         policy["Rules"] = _translated(_legacy_rules(call, token))
-    _show(call, POLICY.create(call, policy))
+    show_policy(call, POLICY.create(call, policy))
 
 
 @command("acl policy list [options]", *OUTPUT_FLAGS)
@@ -62,14 +65,16 @@ def list_policies(call: Invocation) -> None:
 @command("acl policy read [options]", ID, NAME, *OUTPUT_FLAGS)
 def read(call: Invocation) -> None:
     """Shows one policy, selected by -id or -name."""
-    _show(call, POLICY.read(call, POLICY.chosen_id(call)))
+    show_policy(call, POLICY.read(call, POLICY.chosen_id(call)))
 
 
 @command("acl policy update [options]", ID, NO_MERGE, *POLICY_FLAGS)
 def update(call: Invocation) -> None:
     """Changes a policy, selected by -id or -name. With both flags, -name is the new name."""
     policy_id = POLICY.chosen_id(call)
-    _show(call, POLICY.update(call, policy_id, POLICY.kept_fields(call, policy_id) | _given(call)))
+    show_policy(
+        call, POLICY.update(call, policy_id, POLICY.kept_fields(call, policy_id) | _given(call))
+    )
 
 
 @command("acl policy delete [options]", ID, NAME)
@@ -123,10 +128,20 @@ def _given(call: Invocation) -> Fields:
     )
     if "rules" in call.flags.given:
         policy["Rules"] = read_text(call["rules"], _NO_RULES)
+        _warn_of_ignored_blocks(policy["Rules"])
     return policy
 
 
-def _show(call: Invocation, policy: Fields) -> None:
+def _warn_of_ignored_blocks(rules: str) -> None:
+    from registry.acl.rules import IGNORED_BLOCKS, read_document
+
+    with suppress(InvalidRules):  # the server reports it
+        for word in read_document(rules):
+            if word.lower().removesuffix("_prefix") in IGNORED_BLOCKS:
+                warn(f'Warning! Rules in "{word}" blocks have no effect in this registry.')
+
+
+def show_policy(call: Invocation, policy: Fields) -> None:
     # The API omits empty datacenters, but scripts expect the field.
     first = dict.fromkeys(("ID", "Name", "Description", "Rules", "Datacenters"))
     show(call, indexes_last(first | policy), _lines)

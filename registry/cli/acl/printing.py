@@ -38,8 +38,8 @@ def show(call: Invocation, shown: Fields | Sequence[Fields], describe: Describe)
 def _meta(fields: Fields) -> dict[str, object]:
     return {
         "Hash": base64.b64decode(fields["Hash"]).hex() if fields.get("Hash") else None,
-        "Create Index": fields["CreateIndex"],
-        "Modify Index": fields["ModifyIndex"],
+        "Create Index": fields.get("CreateIndex"),
+        "Modify Index": fields.get("ModifyIndex"),
     }
 
 
@@ -51,7 +51,7 @@ def indexes_last(fields: Fields) -> Fields:
 def labelled(values: Mapping[str, object], width: int = 14) -> list[str]:
     """One line for each value that is not None. The values start at column `width`."""
     return [
-        f"{label + ':':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
+        f"{label + ': ':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
         for label, value in values.items()
         if value is not None
     ]

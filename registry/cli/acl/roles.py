@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from registry.cli.acl.links import LINK_FLAGS, given_links, link_lines, merged
+from registry.cli.acl.links import (
+    LINK_FLAGS,
+    TEMPLATE_CHANGE_FLAGS,
+    TEMPLATE_FLAGS,
+    changed_templates,
+    given_links,
+    link_lines,
+    merged,
+    new_links,
+)
 from registry.cli.acl.objects import (
     DESCRIPTION,
     ID,
@@ -21,12 +30,12 @@ from registry.cli.command import CommandError, Invocation, command
 _FLAGS = (NAME, DESCRIPTION, *LINK_FLAGS, *OUTPUT_FLAGS)
 
 
-@command("acl role create [options] -name NAME", *_FLAGS)
+@command("acl role create [options] -name NAME", *_FLAGS, *TEMPLATE_FLAGS)
 def create(call: Invocation) -> None:
     """Creates a role: a named set of policies and identities that tokens can use."""
     validate_required(call, "name", wording="require")
-    links = given_links(call)
-    if not any(links.values()):
+    links = new_links(call)
+    if not links:
         raise CommandError(
             "Cannot create a role without specifying -policy-name, -policy-id, "
             "-service-identity, or -node-identity at least once"
@@ -50,7 +59,7 @@ def read(call: Invocation) -> None:
     _show(call, role)
 
 
-@command("acl role update [options]", ID, NO_MERGE, *_FLAGS)
+@command("acl role update [options]", ID, NO_MERGE, *_FLAGS, *TEMPLATE_CHANGE_FLAGS)
 def update(call: Invocation) -> None:
     """Changes a role, selected by -id or -name. With both flags, -name is the new name.
     The given policies and identities are added to the current ones.
@@ -59,6 +68,7 @@ def update(call: Invocation) -> None:
     role = ROLE.kept_fields(call, role_id) | _given(call)
     for name, links in given_links(call).items():
         role[name] = merged(role.get(name), links)
+    role["TemplatedPolicies"] = changed_templates(call, role)
     _show(call, ROLE.update(call, role_id, role))
 
 

@@ -4,11 +4,31 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from registry.cli.acl.links import LINK_FLAGS, ROLE_FLAGS, given_links, link_lines, merged
+from registry.cli.acl.links import (
+    LINK_FLAGS,
+    ROLE_FLAGS,
+    TEMPLATE_CHANGE_FLAGS,
+    TEMPLATE_FLAGS,
+    changed_templates,
+    given_links,
+    link_lines,
+    merged,
+    new_links,
+)
 from registry.cli.acl.objects import DESCRIPTION, ID, TOKEN, Fields, given_fields, read_text
 from registry.cli.acl.printing import FORMAT, OUTPUT_FLAGS, labelled, show, time_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.goflags import Flag, switch
+
+_ID_FLAGS = (
+    ID._replace(help="The same as -accessor-id."),
+    ID._replace(name="accessor-id", into="id"),
+)
+_NAME = Flag("name", "A name for people; it need not be unique.", default="")
+_APPEND_FLAGS = tuple(
+    flag._replace(name=f"append-{flag.name}", help=f"Like -{flag.name}, but keep the current ones.")
+    for flag in (*LINK_FLAGS, *ROLE_FLAGS)
+)
 
 #: Field of a token -> the flag that adds to it, instead of replacing it.
 MERGE_FLAGS = {
@@ -30,11 +50,20 @@ AGENT_TOKENS = {
 }
 
 
-@command("acl bootstrap [options]", FORMAT)
+@command("acl bootstrap [options] [FILE]", FORMAT)
 def bootstrap(call: Invocation) -> None:
-    """Creates the first token, which has all rights. This works only once for a cluster."""
+    """Creates the first token, which has all rights. This works only once for a cluster.
+    FILE, or - for standard input, has the secret, a UUID. Default: a random one.
+    """
+    call.validate_argument_count(1)
+    body = {}
+    for path in call.arguments:
+        secret = read_text(path if path == "-" else f"@{path}", "Error reading the secret:").strip()
+        if not secret:  # a random secret would lock the script out, for good
+            raise CommandError(f"Error reading the secret: {path} is empty")
+        body["BootstrapSecret"] = secret
     with fails_as("Failed ACL bootstrapping"):
-        token = call.client.put("/v1/acl/bootstrap").json()
+        token = call.client.put("/v1/acl/bootstrap", json_body=body).json()
     token.pop("ID", None)  # repeats the secret for old clients
     _show(call, token)
 
@@ -45,9 +74,11 @@ def bootstrap(call: Invocation) -> None:
     Flag("secret", "Secret ID of the token, a UUID. Default: a random one", default=""),
     duration_flag("expires-ttl", "Lifetime of the token. Default: unlimited"),
     switch("local", "Make the token valid only in this datacenter."),
+    _NAME,
     DESCRIPTION,
     *LINK_FLAGS,
     *ROLE_FLAGS,
+    *TEMPLATE_FLAGS,
     *OUTPUT_FLAGS,
 )
 def create(call: Invocation) -> None:
@@ -55,8 +86,8 @@ def create(call: Invocation) -> None:
 
     $ registry acl token create -description "shop" -policy-name shop -service-identity web
     """
-    links = given_links(call)
-    if not any(links.values()):
+    links = new_links(call)
+    if not links:
         raise CommandError(
             "Cannot create a token without specifying -policy-name, -policy-id, -role-name, "
             "-role-id, -service-identity, or -node-identity at least once"
@@ -65,6 +96,7 @@ def create(call: Invocation) -> None:
         call,
         AccessorID="accessor",
         SecretID="secret",
+        Name="name",
         Description="description",
         Local="local",
         ExpirationTTL="expires-ttl",
@@ -72,7 +104,7 @@ def create(call: Invocation) -> None:
     _show(call, TOKEN.create(call, fields | links))
 
 
-@command("acl token clone [options]", ID, DESCRIPTION, FORMAT)
+@command("acl token clone [options]", *_ID_FLAGS, DESCRIPTION, FORMAT)
 def clone(call: Invocation) -> None:
     """Creates a token with the same rights as another one."""
     path = TOKEN.path(_changed_id(call), "clone")
@@ -83,20 +115,29 @@ def clone(call: Invocation) -> None:
 
 @command("acl token list [options]", *OUTPUT_FLAGS)
 def list_tokens(call: Invocation) -> None:
-    """Lists the tokens without their secrets, the newest first."""
+    """Lists the tokens, the newest first. Only acl write shows their secrets."""
     tokens = sorted(TOKEN.read_all(call), key=lambda one: (-one["CreateIndex"], one["AccessorID"]))
     shown = [_indexes_first(token) | {"Legacy": token.get("Legacy", False)} for token in tokens]
     show(call, shown, lambda token, meta: [*_lines(token, meta), ""])
 
 
 @command(
-    "acl token read [options] -id TOKENID",
-    ID,
+    "acl token read [options] -accessor-id TOKENID",
+    *_ID_FLAGS,
+    switch("expanded", "Also show all policies and roles of the token, with their rules."),
     switch("self", "Show the token of this request, which needs no rights."),
     *OUTPUT_FLAGS,
 )
 def read(call: Invocation) -> None:
     """Shows one token."""
+    if call["expanded"]:
+        from registry.cli.acl.expanded import expanded_lines  # late: it loads the templates
+
+        path = TOKEN.path("self" if call["self"] else TOKEN.chosen_id(call))
+        with fails_as("Error reading token"):
+            token = call.client.get(path, {"expanded": "true"}).json()
+        show(call, token, lambda one, meta: [*_fact_lines(one, meta), *expanded_lines(one)])
+        return
     if call["self"]:
         with fails_as("Error reading token"):
             token = call.client.get(TOKEN.path("self")).json()
@@ -107,28 +148,37 @@ def read(call: Invocation) -> None:
 
 @command(
     "acl token update [options]",
-    ID,
+    *_ID_FLAGS,
+    _NAME,
     DESCRIPTION,
     switch("upgrade-legacy", "Remove the rules of a legacy token, so that it can have policies."),
     *MERGE_FLAGS.values(),
+    *_APPEND_FLAGS,
+    *TEMPLATE_CHANGE_FLAGS,
     *LINK_FLAGS,
     *ROLE_FLAGS,
     *OUTPUT_FLAGS,
 )
 def update(call: Invocation) -> None:
-    """Changes a token. The given policies, roles and identities replace all current ones,
-    unless a -merge flag keeps them.
+    """Changes a token. The given policies, roles and identities replace the current ones of
+    their kind; the -append flags add to them. Kinds without a flag stay as they are.
     """
     accessor = _changed_id(call)
-    token = TOKEN.read(call, accessor) | given_fields(call, Description="description")
+    token = TOKEN.read(call, accessor) | given_fields(call, Name="name", Description="description")
     if call["upgrade-legacy"] and not token.pop("Rules", ""):
         raise CommandError("Can't use -upgrade-legacy on a non-legacy token")
-    for name, links in given_links(call).items():
+    given, appended = given_links(call), given_links(call, "append-")
+    for name, links in appended.items():
+        if name in given:
+            raise CommandError(f"Cannot combine flags that replace the {name} with -append flags")
+        token[name] = merged(token.get(name), links)
+    token["TemplatedPolicies"] = changed_templates(call, token)
+    for name, links in given.items():
         token[name] = merged(token.get(name), links) if call[MERGE_FLAGS[name].name] else links
     _show(call, TOKEN.update(call, accessor, token))
 
 
-@command("acl token delete [options] -id TOKEN", ID)
+@command("acl token delete [options] -accessor-id TOKEN", *_ID_FLAGS)
 def delete(call: Invocation) -> None:
     """Deletes a token."""
     TOKEN.delete(call, TOKEN.chosen_id(call))
@@ -168,9 +218,15 @@ def _indexes_first(token: Fields) -> Fields:
 
 
 def _lines(token: Fields, meta: Mapping[str, object]) -> list[str]:
+    rules = ["Rules:", token["Rules"]] if token.get("Rules") else []
+    return [*_fact_lines(token, meta), *link_lines(token), *rules]
+
+
+def _fact_lines(token: Fields, meta: Mapping[str, object]) -> list[str]:
     values = {
         "AccessorID": token["AccessorID"],
         "SecretID": token.get("SecretID"),
+        "Name": token.get("Name"),
         "Description": token["Description"],
         "Local": token["Local"],
         "Auth Method": token.get("AuthMethod"),
@@ -179,5 +235,4 @@ def _lines(token: Fields, meta: Mapping[str, object]) -> list[str]:
         "Legacy": token.get("Legacy"),
         **meta,
     }
-    rules = ["Rules:", token["Rules"]] if token.get("Rules") else []
-    return [*labelled(values, 18), *link_lines(token), *rules]
+    return labelled(values, 18)

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
-from registry.http.acl.views import TokenObject, token_view
+from registry.http.acl.views import TemplateVariablesObject, TokenObject, token_view, variables_view
 from registry.http.api import ApiRequest, Part, ReadResponse
 from registry.http.operations import Parameter, Refusal, argument, rejections
 from registry.http.params import DATACENTER, READ
@@ -43,43 +43,42 @@ from registry.values.login import AclAuthMethod, BindingRule
 routes = AclRoutes()
 
 
-@derived_from(AclAuthMethod, "max_token_ttl_ns", "token_locality", "config")
+@derived_from(AclAuthMethod, "config")
 class ListedAuthMethodObject(View, frozen=True):
-    display_name: str | UnsetType
-    description: str | UnsetType
-
-
-@derived_from(AclAuthMethod)
-class AuthMethodObject(View, frozen=True):
     display_name: str | UnsetType
     description: str | UnsetType
     max_token_ttl_ns: str | UnsetType
     token_locality: str | UnsetType
+    token_name_format: str | UnsetType
+
+
+@derived_from(AclAuthMethod)
+class AuthMethodObject(ListedAuthMethodObject, frozen=True):
     config: dict[str, Any]
 
 
 @derived_from(BindingRule)
 class BindingRuleObject(View, frozen=True):
-    pass
-
-
-def _labels(method: AclAuthMethod) -> dict[str, Any]:
-    return {name: getattr(method, name) or UNSET for name in ("display_name", "description")}
+    bind_vars: TemplateVariablesObject | UnsetType
 
 
 def _listed_method_view(method: AclAuthMethod) -> ListedAuthMethodObject:
-    return ListedAuthMethodObject.of(method, **_labels(method))
+    ttl_ns = method.max_token_ttl_ns
+    optional = ("display_name", "description", "token_locality", "token_name_format")
+    return ListedAuthMethodObject.of(
+        method,
+        max_token_ttl_ns=format_duration(ttl_ns) if ttl_ns else UNSET,
+        **{name: getattr(method, name) or UNSET for name in optional},
+    )
 
 
 def _method_view(method: AclAuthMethod) -> AuthMethodObject:
-    ttl_ns = method.max_token_ttl_ns
-    return AuthMethodObject.of(
-        method,
-        **_labels(method),
-        max_token_ttl_ns=format_duration(ttl_ns) if ttl_ns else UNSET,
-        token_locality=method.token_locality or UNSET,
-        config=msgspec.json.decode(method.config),
-    )
+    config = msgspec.json.decode(method.config)
+    return AuthMethodObject.of(_listed_method_view(method), config=config)
+
+
+def _rule_view(rule: BindingRule) -> BindingRuleObject:
+    return BindingRuleObject.of(rule, bind_vars=variables_view(rule.bind_vars))
 
 
 @reader(type="object")
@@ -158,21 +157,21 @@ async def set_binding_rule(request: ApiRequest) -> BindingRuleObject:
     if given.pop("id", "") not in ("", rule_id):
         raise _MISMATCH.error("BindingRule ID")
     command = SetBindingRule(rule=BindingRule(id=rule_id, **given))
-    return BindingRuleObject.of(await write(request, command))
+    return _rule_view(await write(request, command))
 
 
 @routes.get("/v1/acl/binding-rule/", _RULE_ID, *READ, _MISSING, NO_UUID)
 async def get_binding_rule(request: ApiRequest) -> ReadResponse[BindingRuleObject]:
     """Return a binding rule."""
     query = GetBindingRule(id=_RULE_ID.of(request))
-    return await answer_one(request, query, BindingRuleObject.of, _MISSING)
+    return await answer_one(request, query, _rule_view, _MISSING)
 
 
 @routes.get("/v1/acl/binding-rules", *READ, _BY_METHOD)
 async def list_binding_rules(request: ApiRequest) -> ReadResponse[list[BindingRuleObject]]:
     """List the binding rules."""
     query = ListBindingRules(auth_method=_BY_METHOD.of(request))
-    return await answer(request, query, BindingRuleObject.of)
+    return await answer(request, query, _rule_view)
 
 
 @routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID)

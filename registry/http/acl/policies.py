@@ -37,7 +37,7 @@ routes = AclRoutes()
 
 BY_POLICY: Final = Parameter("policy", "List only those that link the policy with this id.")
 INVALID_LINKS: Final = rejections(
-    "No such …", "Too many …", "Service identity …", "Node identity …"
+    "No such …", "Too many …", "Service identity …", "Node identity …", "… templated policy …"
 )
 
 _POLICY_ID: Final = argument("id", "The id of the policy.", "Bad request: Missing policy ID")
@@ -49,7 +49,9 @@ _BAD_POLICY: Final = Refusal(400, "Bad request: Policy decoding failed: …")
 _BAD_ROLE: Final = Refusal(400, "Bad request: Role decoding failed: …")
 _ID_GIVEN: Final = Refusal(400, "Bad request: Cannot specify the ID when creating a new policy")
 _OTHER_ID: Final = Refusal(400, "Bad request: … ID in URL and payload do not match")
-_BUILTIN: Final = Refusal(500, "… the builtin global-management policy…")
+_BUILTIN: Final = Refusal(500, "… the builtin … policy…")
+# All clients read a 404 as a missing name. By id, old ones expect "403 (ACL not found)".
+_NO_NAME: Final = Refusal(404, "Requested policy does not exist: ACL not found")
 _NO_ROLE: Final = Refusal(404)
 
 # Clients send back what they have read. The hash and the indexes are ignored.
@@ -84,11 +86,11 @@ async def get_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     return await answer_one(request, GetPolicy(link=AclLink(_POLICY_ID.of(request))), policy_view)
 
 
-@routes.get("/v1/acl/policy/name/", _POLICY_NAME, *READ, NOT_FOUND)
+@routes.get("/v1/acl/policy/name/", _POLICY_NAME, *READ, _NO_NAME)
 async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     """Return the policy with a name."""
     query = GetPolicy(link=AclLink(name=_POLICY_NAME.of(request)))
-    return await answer_one(request, query, policy_view)
+    return await answer_one(request, query, policy_view, _NO_NAME)
 
 
 @routes.get("/v1/acl/policies", *READ)

@@ -7,13 +7,28 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, now_ms, object_body
+from registry.background import in_background
+from registry.http.acl.common import (
+    NO_UUID,
+    NOT_FOUND,
+    AclRoutes,
+    answer_one,
+    find_one,
+    now_ms,
+    object_body,
+)
 from registry.http.acl.policies import BY_POLICY, INVALID_LINKS
-from registry.http.acl.views import NO_TIME, TokenObject, listed_token_view, token_view
+from registry.http.acl.views import (
+    NO_TIME,
+    TokenObject,
+    expanded_token_view,
+    listed_token_view,
+    token_view,
+)
 from registry.http.api import ApiRequest, Parts, ReadResponse
-from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.operations import Parameter, QueryFlag, Refusal, argument, rejections
 from registry.http.params import DATACENTER, KNOWN_DATACENTER, NO_PATH, READ
-from registry.http.reads import answer
+from registry.http.reads import answer, read_response
 from registry.http.shapes.body_readers import (
     BodyError,
     duration,
@@ -27,11 +42,13 @@ from registry.state.acl.tokens import (
     CloneToken,
     CreateToken,
     DeleteToken,
+    GetExpandedToken,
     GetOwnToken,
     GetToken,
     ListTokens,
     UpdateToken,
 )
+from registry.state.base import ReadOptions
 from registry.values.acl import Token
 
 routes = AclRoutes()
@@ -39,7 +56,11 @@ routes = AclRoutes()
 ACCESSOR: Final = argument("accessor", "The token's accessor.", "Bad request: Missing token ID")
 _BY_ROLE: Final = Parameter("role", "List only those that link the role with this id.")
 _BY_METHOD: Final = Parameter("authmethod", "List only those that this auth method made.")
-_BY_SERVICE: Final = Parameter("servicename", "List only those with this service identity.")
+_BY_SERVICE: Final = Parameter(
+    "servicename", "List only those with the identity or template of this service."
+)
+_FILTERS: Final = (BY_POLICY, _BY_ROLE, _BY_METHOD, _BY_SERVICE)
+_EXPANDED: Final = QueryFlag("expanded", "Add all policies and roles of the token. Needs acl read.")
 _CLONE: Final = "/clone"
 
 _BAD_BODY: Final = Refusal(400, "Bad request: Token decoding failed: …")
@@ -54,6 +75,9 @@ _INVALID: Final = rejections(
     "Changing a tokens SecretID is not permitted",
     "cannot toggle local mode of …",
     "Cannot …",
+)
+_SEVERAL_FILTERS: Final = Refusal(
+    500, "can only filter by one of policy, role, serviceName, or methodName at a time"
 )
 _UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing or an invalid UUID")
 
@@ -112,28 +136,45 @@ def _command(path: str, token: Token, ttl_ns: int) -> CreateToken | CloneToken |
     return UpdateToken(token=msgspec.structs.replace(token, accessor_id=path), ttl_ns=ttl_ns)
 
 
-@routes.get("/v1/acl/token/", ACCESSOR, *READ, NOT_FOUND, NO_UUID)
+@routes.get("/v1/acl/token/", ACCESSOR, *READ, _EXPANDED, NOT_FOUND, NO_UUID)
 async def get_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return a token. Only acl write shows its secret."""
+    if _EXPANDED.of(request):
+        return await _expanded(request, ACCESSOR.of(request))
     return await answer_one(request, GetToken(accessor=ACCESSOR.of(request)), token_view)
 
 
-@routes.get("/v1/acl/token/self", *READ, NOT_FOUND)
+@routes.get("/v1/acl/token/self", *READ, _EXPANDED, NOT_FOUND)
 async def get_own_token(request: ApiRequest) -> ReadResponse[TokenObject]:
     """Return the token of the request."""
-    return await answer_one(request, GetOwnToken(secret=request.token), token_view)
+    query = GetOwnToken(secret=request.token)
+    if not _EXPANDED.of(request):
+        return await answer_one(request, query, token_view)
+    own = (await request.agent.read(query, ReadOptions(mode=request.options.mode))).value
+    if own is None:
+        raise NOT_FOUND.error()
+    return await _expanded(request, own.accessor_id)
 
 
-@routes.get("/v1/acl/tokens", *READ, BY_POLICY, _BY_ROLE, _BY_METHOD, _BY_SERVICE)
+async def _expanded(request: ApiRequest, accessor: str) -> ReadResponse[TokenObject]:
+    query, config = GetExpandedToken(accessor=accessor), request.agent.config
+    meta = await find_one(request, query)
+    if meta.value.token.is_expired(now_ms()):
+        raise NOT_FOUND.error()
+    view = await in_background(
+        lambda pace: expanded_token_view(meta.value, config.acl.down_policy, config.node_name)
+    )
+    return read_response(request, query, meta, view)
+
+
+@routes.get("/v1/acl/tokens", *READ, *_FILTERS, _SEVERAL_FILTERS)
 async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
-    """List the tokens, without their secrets."""
-    policy, role, method = (each.of(request) for each in (BY_POLICY, _BY_ROLE, _BY_METHOD))
+    """List the tokens. Only acl write shows their secrets."""
+    policy, role, method, service = filters = [each.of(request) for each in _FILTERS]
+    if sum(map(bool, filters)) > 1:
+        raise _SEVERAL_FILTERS.error()
     query = ListTokens(
-        at_ms=now_ms(),
-        policy=policy,
-        role=role,
-        auth_method=method,
-        service=_BY_SERVICE.of(request),
+        at_ms=now_ms(), policy=policy, role=role, auth_method=method, service=service
     )
     return await answer(request, query, listed_token_view)
 

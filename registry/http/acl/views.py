@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
+import hashlib
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
+from registry.acl.templates import RenderedPolicy, rendered_policies
 from registry.http.shapes.views import View, derived_from
 from registry.state.acl.tables import content_hash
-from registry.values.acl import AclLink, AclRole, NodeIdentity, Policy, ServiceIdentity, Token
+from registry.state.acl.tokens import ExpandedToken
+from registry.values.acl import (
+    AclLink,
+    AclRole,
+    NodeIdentity,
+    Policy,
+    ServiceIdentity,
+    TemplatedPolicy,
+    TemplateVariables,
+    Token,
+)
 
 #: How the API shows a time that is not set.
 NO_TIME: Final = "0001-01-01T00:00:00Z"
@@ -31,6 +43,17 @@ class NodeIdentityObject(View, frozen=True):
     pass
 
 
+@derived_from(TemplateVariables)
+class TemplateVariablesObject(View, frozen=True):
+    pass
+
+
+@derived_from(TemplatedPolicy)
+class TemplatedPolicyObject(View, frozen=True):
+    template_variables: TemplateVariablesObject | UnsetType
+    datacenters: tuple[str, ...] | UnsetType
+
+
 @derived_from(Policy)
 class PolicyObject(View, frozen=True):
     datacenters: tuple[str, ...] | UnsetType
@@ -47,6 +70,7 @@ class _Holder(View, frozen=True):
     policies: list[AclLinkObject] | UnsetType
     service_identities: list[ServiceIdentityObject] | UnsetType
     node_identities: list[NodeIdentityObject] | UnsetType
+    templated_policies: list[TemplatedPolicyObject] | UnsetType
     hash: bytes
 
 
@@ -58,6 +82,7 @@ class RoleObject(_Holder, frozen=True):
 @derived_from(Token, "legacy_type", expires_ms="ExpirationTime", created_ms="CreateTime")
 class TokenObject(_Holder, frozen=True):
     secret_id: str | UnsetType
+    name: str | UnsetType
     roles: list[AclLinkObject] | UnsetType
     auth_method: str | UnsetType
     expires_ms: str | UnsetType
@@ -66,10 +91,33 @@ class TokenObject(_Holder, frozen=True):
     legacy: bool | UnsetType
 
 
+class ExpandedTokenObject(TokenObject, frozen=True):
+    expanded_policies: list[PolicyObject] | None
+    expanded_roles: list[RoleObject] | None
+    default_policy: str = field(name="AgentACLDefaultPolicy")
+    down_policy: str = field(name="AgentACLDownPolicy")
+    resolved_by_agent: str
+    namespace_default_policy_ids: None
+    namespace_default_role_ids: None
+
+
 def policy_view(policy: Policy) -> PolicyObject:
     return PolicyObject.of(
         policy, datacenters=policy.datacenters or UNSET, hash=content_hash(policy)
     )
+
+
+def synthetic_policy_view(rendered: RenderedPolicy) -> PolicyObject:
+    """An identity or a templated policy in the form of a policy, which is not stored."""
+    digest = hashlib.sha256(repr(rendered).encode()).hexdigest()[:32]
+    policy = Policy(
+        id=digest,
+        name=f"synthetic-policy-{digest}",
+        description=f"synthetic policy for {rendered.title}",
+        rules=rendered.rules,
+        datacenters=rendered.datacenters,
+    )
+    return policy_view(policy)
 
 
 def listed_policy_view(policy: Policy) -> ListedPolicyObject:
@@ -86,6 +134,7 @@ def token_view(token: Token) -> TokenObject:
         token,
         # With the secret in the hash, a reader could test guesses of it.
         **_holder_fields(replace(token, secret_id="")),
+        name=token.name or UNSET,
         roles=list(map(AclLinkObject.of, token.roles)) or UNSET,
         auth_method=token.auth_method or UNSET,
         expires_ms=time_text(token.expires_ms) if token.expires_ms else UNSET,
@@ -96,9 +145,30 @@ def token_view(token: Token) -> TokenObject:
 
 
 def listed_token_view(token: Token) -> TokenObject:
+    secret = token.secret_id or UNSET  # older servers send none
     return replace(
-        token_view(token), secret_id=UNSET, rules=UNSET, legacy=bool(token.rules) or UNSET
+        token_view(token), secret_id=secret, rules=UNSET, legacy=bool(token.rules) or UNSET
     )
+
+
+def expanded_token_view(found: ExpandedToken, down_policy: str, node: str) -> ExpandedTokenObject:
+    holders: list[Token | AclRole] = [found.token, *found.roles]
+    rendered = dict.fromkeys(each for holder in holders for each in rendered_policies(holder))
+    policies = [*map(policy_view, found.policies), *map(synthetic_policy_view, rendered)]
+    return ExpandedTokenObject.of(
+        token_view(found.token),
+        expanded_policies=policies or None,
+        expanded_roles=list(map(role_view, found.roles)) or None,
+        default_policy=found.default_policy,
+        down_policy=down_policy,
+        resolved_by_agent=node,
+        namespace_default_policy_ids=None,
+        namespace_default_role_ids=None,
+    )
+
+
+def variables_view(variables: TemplateVariables | None) -> TemplateVariablesObject | UnsetType:
+    return UNSET if variables is None else TemplateVariablesObject.of(variables)
 
 
 def time_text(time_ms: int) -> str:
@@ -114,9 +184,18 @@ def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:
         ServiceIdentityObject.of(each, datacenters=each.datacenters or UNSET)
         for each in holder.service_identities
     ]
+    templated = [
+        TemplatedPolicyObject.of(
+            each,
+            template_variables=variables_view(each.template_variables),
+            datacenters=each.datacenters or UNSET,
+        )
+        for each in holder.templated_policies
+    ]
     return {
         "policies": list(map(AclLinkObject.of, holder.policies)) or UNSET,
         "service_identities": services or UNSET,
         "node_identities": list(map(NodeIdentityObject.of, holder.node_identities)) or UNSET,
+        "templated_policies": templated or UNSET,
         "hash": content_hash(holder),
     }

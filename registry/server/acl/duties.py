@@ -14,7 +14,8 @@ from registry.server.rpc.calls import AclBootstrapCall
 from registry.state.acl.setup import BootstrapAcl, SetUpAcl, bootstrap_index
 from registry.state.acl.tables import RIGHTS_TOPIC, first_to_expire
 from registry.state.acl.tokens import ReapTokens
-from registry.state.base import Command, ReadOptions, Refused
+from registry.state.base import LATER_FIELDS_LEVEL, Command, ReadOptions, Refused
+from registry.state.level import LEVEL_TOPIC, RaiseLevel, has_level
 from registry.state.topics import ALL, Topic
 from registry.tasks import is_set_within
 from registry.values.acl import Token
@@ -81,7 +82,7 @@ class AclDuties:
             raise Rejected(f"Invalid bootstrap reset file: {remedy}") from None
 
     def _note_restore(self, topics: frozenset[Topic]) -> None:
-        if ALL in topics:
+        if ALL in topics or LEVEL_TOPIC in topics:
             self._gate.prepare = self._set_up_first
 
     async def _set_up_first(self, token: str, is_open: bool) -> None:
@@ -93,9 +94,9 @@ class AclDuties:
                 await self._server.propose(self._setup)
 
     async def _keep_set_up(self) -> None:
-        """Create the built-in objects, now and after each restore of the state."""
+        """Create the built-in objects, now, after each restore, and for each new level."""
         while True:
-            with self._machine.topics.waiting((ALL,)) as restored:
+            with self._machine.topics.waiting((ALL, LEVEL_TOPIC)) as restored:
                 while self._setup.is_needed(self._machine.reader):
                     await self._propose(self._setup)
                 self._gate.prepare = None
@@ -105,6 +106,10 @@ class AclDuties:
                         "gets one: run `registry acl bootstrap` now"
                     )
                 await restored.event.wait()
+            if not has_level(self._machine.reader, LATER_FIELDS_LEVEL):
+                # An old snapshot must not leave the cluster without the read-only policy for long.
+                with suppress(ServerTooOld):
+                    await self._server.propose(RaiseLevel(to=LATER_FIELDS_LEVEL))
 
     async def _reap(self) -> None:
         """Delete each token when it expires. This also ends the blocking reads that use it."""

@@ -24,7 +24,13 @@ from registry.server.rpc.calls import RelayCall
 from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.policies import GetPolicy, GetRole
 from registry.state.acl.tables import AclCommand, AclQuery
-from registry.state.acl.tokens import CreateToken, GetOwnToken, GetToken
+from registry.state.acl.tokens import (
+    CreateToken,
+    ExpandedToken,
+    GetExpandedToken,
+    GetOwnToken,
+    GetToken,
+)
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.acl import Token
 
@@ -37,7 +43,7 @@ _RECHECK_S_MIN: Final = 1.0
 #: Open calls to the primary. This ends the circle between two that name each other as the primary.
 _RELAYED_MAX: Final = 1024
 
-_SINGLE_OBJECTS: Final = (GetToken, GetOwnToken, GetPolicy, GetRole)
+_SINGLE_OBJECTS: Final = (GetToken, GetExpandedToken, GetOwnToken, GetPolicy, GetRole)
 
 
 class SecondaryAcl:
@@ -99,7 +105,8 @@ class SecondaryAcl:
         with suppress(RegistryError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 found = (await self.primary.read(query, ReadOptions(), token)).value
-            if not (isinstance(found, Token) and found.local):
+            subject = found.token if isinstance(found, ExpandedToken) else found
+            if not (isinstance(subject, Token) and subject.local):
                 return replace(missing, value=found)
         return missing
 

@@ -6,23 +6,37 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, TypedDict
 
+from registry.acl.templates import TEMPLATES, is_identity_name, template_error
 from registry.errors import Rejected
 from registry.hooks import LoginClaims
 from registry.server.reading.filters import InvalidFilter, compile_expression
-from registry.state.acl.validation import is_identity_name
-from registry.values.acl import AclLink, NodeIdentity, ServiceIdentity, Token
-from registry.values.login import BindingRule
+from registry.state.acl.validation import is_policy_name
+from registry.values.acl import (
+    AclLink,
+    NodeIdentity,
+    ServiceIdentity,
+    TemplatedPolicy,
+    TemplateVariables,
+    Token,
+)
+from registry.values.login import AclAuthMethod, BindingRule
 from registry.values.quote import quote
 
 _VARIABLE: Final = re.compile(r"\$\{([^${}]*)\}")
+
+_TEMPLATED: Final = "templated-policy"
 
 #: BindType -> the test for its names.
 _NAME_TESTS: Final[Mapping[str, Callable[[str], bool]]] = {
     "service": is_identity_name,
     "node": is_identity_name,
     "role": lambda name: re.fullmatch(r"[A-Za-z0-9_-]{1,256}", name) is not None,
+    "policy": is_policy_name,
+    _TEMPLATED: TEMPLATES.__contains__,
 }
 
+#: Variable, such as `value.team` -> its value.
+_Variables = Mapping[str, str]
 _Lists = dict[str, list[str]]
 
 
@@ -31,60 +45,130 @@ class _Selectable(TypedDict):
     list: _Lists
 
 
-def rule_error(rule: BindingRule, value_names: Sequence[str]) -> str | None:
+class _ServiceAccount(TypedDict):
+    namespace: str
+    name: str
+    uid: str
+
+
+class _KubernetesSelectable(TypedDict):
+    serviceaccount: _ServiceAccount
+
+
+def _scope(method: AclAuthMethod) -> tuple[str, type]:
+    """The first word of the method's variables, and the type that its selectors see."""
+    if method.type == "kubernetes":
+        return "serviceaccount", _KubernetesSelectable
+    return "value", _Selectable
+
+
+def _variables(method: AclAuthMethod, values: Mapping[str, str]) -> _Variables:
+    return {f"{_scope(method)[0]}.{name}": value for name, value in values.items()}
+
+
+def _name_variables(method: AclAuthMethod, values: Mapping[str, str]) -> _Variables:
+    own = {"auth_method_type": method.type, "auth_method_name": method.name}
+    return {**_variables(method, values), **own}
+
+
+def _unknown_variable_error(field: str, text: str, known: _Variables) -> str | None:
+    for variable in _VARIABLE.findall(text):
+        if variable.strip() not in known:
+            return f"invalid {field}: the auth method has no variable {quote(variable)}"
+    return None
+
+
+def name_format_error(method: AclAuthMethod, value_names: Sequence[str]) -> str | None:
+    """The error in the `TokenNameFormat` of a method whose logins have these values, or None."""
+    known = _name_variables(method, dict.fromkeys(value_names, ""))
+    return _unknown_variable_error("TokenNameFormat", method.token_name_format, known)
+
+
+def rule_error(rule: BindingRule, method: AclAuthMethod, value_names: Sequence[str]) -> str | None:
     """The error in a rule for a method whose logins have these values, or None."""
     try:
-        compile_expression(rule.selector, _Selectable)
+        compile_expression(rule.selector, _scope(method)[1])
     except InvalidFilter as problem:
         return f"invalid Binding Rule: Selector is invalid: {problem}"
-    error = _target_error(rule, value_names)
+    error = _target_error(rule, _variables(method, dict.fromkeys(value_names, "")))
     return error and f"Invalid Binding Rule: {error}"
 
 
-def _target_error(rule: BindingRule, value_names: Sequence[str]) -> str | None:
+def _target_error(rule: BindingRule, known: _Variables) -> str | None:
     if not rule.bind_type or not rule.bind_name:
         return f"no {'BindName' if rule.bind_type else 'BindType'} is set"
     if rule.bind_type not in _NAME_TESTS:
         return f"unknown BindType {quote(rule.bind_type)}"
-    known = {f"value.{name}" for name in value_names}
-    for variable in _VARIABLE.findall(rule.bind_name):
-        if variable.strip() not in known:
-            return f"invalid BindName: the auth method has no variable {quote(variable)}"
+    name = rule.bind_vars.name if rule.bind_vars else ""
+    if name and rule.bind_type != _TEMPLATED:
+        return f"BindVars cannot be set when BindType is not {_TEMPLATED}"
+    for field, text in ("BindName", rule.bind_name), ("BindVars", name):
+        if error := _unknown_variable_error(field, text, known):
+            return error
+    if rule.bind_type == _TEMPLATED:
+        variables = TemplateVariables(_VARIABLE.sub("x", name))
+        return template_error(TemplatedPolicy(rule.bind_name, variables))
     is_valid = _NAME_TESTS[rule.bind_type](_VARIABLE.sub("x", rule.bind_name))
     return None if is_valid else "invalid BindName"
 
 
-def matching_rules(rules: Iterable[BindingRule], claims: LoginClaims) -> tuple[BindingRule, ...]:
-    item = _Selectable(value=claims.values, list=claims.lists)
+def matching_rules(
+    rules: Iterable[BindingRule], method: AclAuthMethod, claims: LoginClaims
+) -> tuple[BindingRule, ...]:
+    word, kind = _scope(method)
+    item = {word: claims.values, "list": claims.lists}
     # Strict, or `value.mail matches "@corp$"` would select each login without a mail address.
     return tuple(
-        rule for rule in rules if compile_expression(rule.selector, _Selectable, strict=True)(item)
+        rule for rule in rules if compile_expression(rule.selector, kind, strict=True)(item)
     )
 
 
-def bound_token(rules: Sequence[BindingRule], claims: LoginClaims, datacenter: str) -> Token:
-    """A token with the roles and identities of these rules. Raises `Rejected` for a bad name."""
+def bound_token(
+    rules: Sequence[BindingRule], method: AclAuthMethod, claims: LoginClaims, datacenter: str
+) -> Token:
+    """A token with the rights of these rules. Raises `Rejected` for a bad name."""
+    variables, for_name = _variables(method, claims.values), _name_variables(method, claims.values)
 
     def names(bind_type: str) -> list[str]:
-        return [_bound_name(rule, claims.values) for rule in rules if rule.bind_type == bind_type]
+        chosen = (rule for rule in rules if rule.bind_type == bind_type)
+        return sorted(
+            _bound(rule, rule.bind_name, variables, _NAME_TESTS[bind_type]) for rule in chosen
+        )
 
     return Token(
+        name=_VARIABLE.sub(
+            lambda found: for_name.get(found[1].strip(), ""), method.token_name_format
+        ),
+        auth_method=method.name,
+        policies=tuple(AclLink(name=name) for name in names("policy")),
         roles=tuple(AclLink(name=name) for name in names("role")),
         service_identities=tuple(map(ServiceIdentity, names("service"))),
         node_identities=tuple(NodeIdentity(name, datacenter) for name in names("node")),
+        templated_policies=tuple(
+            _bound_template(rule, variables) for rule in rules if rule.bind_type == _TEMPLATED
+        ),
     )
 
 
-def _bound_name(rule: BindingRule, values: Mapping[str, str]) -> str:
+def _bound_template(rule: BindingRule, variables: _Variables) -> TemplatedPolicy:
+    if rule.bind_vars is None or not TEMPLATES[rule.bind_name].needs_name:
+        return TemplatedPolicy(rule.bind_name)
+    name = _bound(rule, rule.bind_vars.name, variables, is_identity_name)
+    return TemplatedPolicy(rule.bind_name, TemplateVariables(name))
+
+
+def _bound(
+    rule: BindingRule, pattern: str, variables: _Variables, is_valid: Callable[[str], bool]
+) -> str:
     def value_of(variable: re.Match[str]) -> str:
-        value = values.get(variable[1].strip().removeprefix("value."), "")
+        value = variables.get(variable[1].strip(), "")
         # The lower case of the Kelvin sign is "k": it must not give the name of another client.
         return value.lower() if value.isascii() else value
 
-    name = _VARIABLE.sub(value_of, rule.bind_name)
+    name = _VARIABLE.sub(value_of, pattern)
     # Without its claim, `admin${value.team}` must not become `admin`.
-    is_complete = all(map(value_of, _VARIABLE.finditer(rule.bind_name)))
-    if not (is_complete and _NAME_TESTS[rule.bind_type](name)):
+    is_complete = all(map(value_of, _VARIABLE.finditer(pattern)))
+    if not (is_complete and is_valid(name)):
         raise Rejected(
             f"computed {quote(rule.bind_type)} bind name for bind target is invalid: {quote(name)}"
         )

@@ -12,7 +12,12 @@ from msgspec.structs import replace
 from registry.background import in_background
 from registry.errors import Overloaded, PermissionDenied, Rejected, TokenNotFound, TooLarge
 from registry.hooks import LoginClaims, LoginRefused, LoginType
-from registry.server.login.bindings import bound_token, matching_rules, rule_error
+from registry.server.login.bindings import (
+    bound_token,
+    matching_rules,
+    name_format_error,
+    rule_error,
+)
 from registry.server.rpc.calls import LoginCall
 from registry.state.acl.login import (
     CompleteLogin,
@@ -26,7 +31,6 @@ from registry.state.acl.login import (
 from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
 from registry.values.login import AclAuthMethod
-from registry.values.quote import quote
 
 if TYPE_CHECKING:
     from registry.server.server import Server
@@ -36,9 +40,6 @@ if TYPE_CHECKING:
 BEARER_LENGTH_MAX: Final = 64 << 10
 DESCRIPTION_LENGTH_MAX: Final = 8 << 10
 VERIFYING_MAX: Final = 256
-
-#: Existing clients expect this type in error texts. Only a plugin can provide it.
-_KUBERNETES: Final = "kubernetes"
 
 
 class Logins:
@@ -63,12 +64,12 @@ class Logins:
         claims = await self._verified(method, call.bearer_token)
         _, stored = ListBindingRules(auth_method=method.name).run(server.machine.reader)
         rules = await in_background(
-            lambda pace: matching_rules(pace.through(stored, items_per_look=1), claims)
+            lambda pace: matching_rules(pace.through(stored, items_per_look=1), method, claims)
         )
         if not rules:
             raise PermissionDenied
-        token = bound_token(rules, claims, server.settings.facts.datacenter)
-        token = replace(token, auth_method=method.name, description=description)
+        token = bound_token(rules, method, claims, server.settings.facts.datacenter)
+        token = replace(token, description=description)
         result: Token | Refused = await server.propose(
             CompleteLogin(token=token, method_index=method.modify_index, rules=rules)
         )
@@ -96,11 +97,13 @@ class Logins:
         if isinstance(command, SetAuthMethod):
             method = _accepted(command.outcome(self._server.machine.reader))
             self._validate_locality(method)
-            await self._value_names(method)
+            if error := name_format_error(method, await self._value_names(method)):
+                raise _invalid(error)
             return replace(command, method=method)
         if isinstance(command, SetBindingRule):
-            names = await self._value_names(_accepted(command.owner(self._server.machine.reader)))
-            if error := await in_background(lambda pace: rule_error(command.rule, names)):
+            method = _accepted(command.owner(self._server.machine.reader))
+            names = await self._value_names(method)
+            if error := await in_background(lambda pace: rule_error(command.rule, method, names)):
                 raise Rejected(error)
             return command
         step = ShrinkAuthMethod(name=command.name, only_local=self._server.secondary is not None)
@@ -123,16 +126,9 @@ class Logins:
 
     def _type_of(self, method: AclAuthMethod) -> LoginType:
         types = {kind.name: kind for kind in self.types}
-        if method.type in types:
-            return types[method.type]
-        if method.type != _KUBERNETES:
-            raise _invalid(f"Type should be one of: [{' '.join(sorted({*types, _KUBERNETES}))}]")
-        if not _config(method).get("Host"):
-            raise _invalid("Config.Host is required")
-        raise _invalid(
-            f"the type {quote(_KUBERNETES)} is not supported without a plugin: "
-            'use the type "jwt" with the keys of the cluster'
-        )
+        if method.type not in types:
+            raise _invalid(f"Type should be one of: [{' '.join(sorted(types))}]")
+        return types[method.type]
 
 
 def _accepted(found: AclAuthMethod | Refused) -> AclAuthMethod:

@@ -3,31 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 import msgspec
 
 from registry.acl.rights import Rights
-from registry.acl.rules import NAMED, UNNAMED, AclRule, parse_rules
+from registry.acl.rules import AclRule, parse_rules
+from registry.acl.templates import rendered_policies
 from registry.errors import InvalidRules
 from registry.state.acl.tables import POLICIES, ROLES, AclQuery, acl_index, token_with_secret
 from registry.state.acl.tables import RIGHTS_TOPIC as RIGHTS_TOPIC
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
-
-#: The rules of the policy global-management.
-MANAGEMENT_RULES: Final = "\n".join(
-    [
-        *(f'{resource} = "write"' for resource in UNNAMED),
-        'key_prefix "" { policy = "write" secrets = "read" }',
-        'service_prefix "" { policy = "write" intentions = "write" }',
-        *(
-            AclRule(each, "", True, "write").text
-            for each in NAMED
-            if each not in ("key", "service")
-        ),
-    ]
-)
 
 
 class RuleText(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -90,19 +76,8 @@ def rights_of(grant: Grant, default_policy: str, datacenter: str) -> Rights:
 def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:
     for policy in POLICIES.linked(reader, holder.policies):
         yield RuleText(policy.name, policy.rules, policy.datacenters)
-    for service in holder.service_identities:
-        name = service.service_name
-        rules = _identity_rules("service", (name, f"{name}-sidecar-proxy"), ("service", "node"))
-        yield RuleText(f"service identity {name}", rules, service.datacenters)
-    for node in holder.node_identities:
-        rules = _identity_rules("node", (node.node_name,), ("service",))
-        yield RuleText(f"node identity {node.node_name}", rules, (node.datacenter,))
-
-
-def _identity_rules(resource: str, written: tuple[str, ...], readable: tuple[str, ...]) -> str:
-    rules = [AclRule(resource, name, False, "write") for name in written]
-    rules += [AclRule(each, "", True, "read") for each in readable]
-    return "\n".join(rule.text for rule in rules)
+    for rendered in rendered_policies(holder):
+        yield RuleText(*rendered)
 
 
 class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):

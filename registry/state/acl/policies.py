@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Generator
-from typing import Self
+from typing import Final, Self
 
 from msgspec.structs import replace
 
-from registry.acl.rules import rules_error
+from registry.acl.rules import operator_parts_error, rules_error
 from registry.state.acl.tables import (
     LINKS_TOPIC,
     POLICIES,
@@ -16,6 +16,7 @@ from registry.state.acl.tables import (
     RULES_INDEX,
     AclQuery,
     GlobalCommand,
+    has_later_fields,
 )
 from registry.state.acl.validation import (
     identities_error,
@@ -25,12 +26,24 @@ from registry.state.acl.validation import (
     size_refusal,
     with_merged_identities,
 )
-from registry.state.base import Listing, Refused, Transaction, max_index
+from registry.state.base import LATER_FIELDS_LEVEL, Listing, Refused, Transaction, max_index
+from registry.state.level import has_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.acl import MANAGEMENT_POLICY_ID, AclLink, AclRole, Policy
+from registry.values.acl import (
+    MANAGEMENT_POLICY_ID,
+    MANAGEMENT_POLICY_NAME,
+    READ_ONLY_POLICY_ID,
+    READ_ONLY_POLICY_NAME,
+    AclLink,
+    AclRole,
+    Policy,
+)
 
-_BUILTIN = "the builtin global-management policy"
+_BUILTIN: Final = {
+    MANAGEMENT_POLICY_ID: f"the builtin {MANAGEMENT_POLICY_NAME} policy",
+    READ_ONLY_POLICY_ID: f"the builtin {READ_ONLY_POLICY_NAME} policy",
+}
 
 
 class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
@@ -48,16 +61,17 @@ class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
             naming_error(tx, POLICIES, policy, is_new=not self.policy.id)
             or _builtin_error(tx, policy)
             or rules_error(policy.rules, policy.name)
+            or (has_level(tx, LATER_FIELDS_LEVEL) and operator_parts_error(policy.rules))
         )
         return Refused(error) if error else size_refusal(policy) or POLICIES.save(tx, policy)
 
 
 def _builtin_error(reader: Reader, policy: Policy) -> str | None:
-    if policy.id == MANAGEMENT_POLICY_ID and (known := POLICIES.get(reader, policy.id)):
+    if policy.id in _BUILTIN and (known := POLICIES.get(reader, policy.id)):
         if policy.datacenters:
-            return f"Changing the Datacenters of {_BUILTIN} is not permitted"
+            return f"Changing the Datacenters of {_BUILTIN[policy.id]} is not permitted"
         if policy.rules != known.rules:
-            return f"Changing the Rules for {_BUILTIN} is not permitted"
+            return f"Changing the Rules for {_BUILTIN[policy.id]} is not permitted"
     return None
 
 
@@ -69,8 +83,8 @@ class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("policy", self.id):
             return Refused(error)
-        if self.id == MANAGEMENT_POLICY_ID:
-            return Refused(f"Delete operation not permitted on {_BUILTIN}")
+        if self.id in _BUILTIN:
+            return Refused(f"Delete operation not permitted on {_BUILTIN[self.id]}")
         POLICIES.remove(tx, self.id)
         return None
 
@@ -108,6 +122,9 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
+    def has_later_fields(self) -> bool:
+        return has_later_fields(self.role)
+
     def apply(self, tx: Transaction) -> AclRole | Refused:
         role = replace(self.role, id=self.role.id.lower() or self.new_id)
         error = (
@@ -117,7 +134,7 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
         )
         if error:
             return Refused(error)
-        role = _with_current_links(tx, with_merged_identities(role))
+        role = _with_current_links(tx, with_merged_identities(tx, role))
         return size_refusal(role) or ROLES.save(tx, role)
 
 

@@ -1,10 +1,12 @@
-"""The first objects of a cluster: global-management, the anonymous token and a management token."""
+"""The first objects of a cluster: two policies, the anonymous token and a management token."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from registry.state.acl.grants import MANAGEMENT_RULES
+from msgspec.structs import replace
+
+from registry.acl.rules import NAMED, OPERATOR_PARTS, UNNAMED, AclRule
 from registry.state.acl.tables import (
     POLICIES,
     AclDuty,
@@ -16,13 +18,16 @@ from registry.state.acl.tables import (
 )
 from registry.state.acl.tokens import ids_error
 from registry.state.backup.restore import Indexes, last_indexes
-from registry.state.base import Refused, Transaction, max_index
+from registry.state.base import LATER_FIELDS_LEVEL, Refused, Transaction, max_index
+from registry.state.level import has_level
 from registry.storage.store import Reader
 from registry.values.acl import (
     ANONYMOUS_ACCESSOR,
     ANONYMOUS_SECRET,
     MANAGEMENT_POLICY_ID,
     MANAGEMENT_POLICY_NAME,
+    READ_ONLY_POLICY_ID,
+    READ_ONLY_POLICY_NAME,
     AclLink,
     Policy,
     Token,
@@ -37,7 +42,24 @@ _MANAGEMENT: Final = Policy(
     id=MANAGEMENT_POLICY_ID,
     name=MANAGEMENT_POLICY_NAME,
     description="Builtin Policy that grants unlimited access",
-    rules=MANAGEMENT_RULES,
+    rules="\n".join(
+        [
+            *(f'{resource} = "write"' for resource in UNNAMED if resource not in OPERATOR_PARTS),
+            'key_prefix "" { policy = "write" secrets = "read" }',
+            'service_prefix "" { policy = "write" intentions = "write" }',
+            *(
+                AclRule(each, "", True, "write").text
+                for each in NAMED
+                if each not in ("key", "service")
+            ),
+        ]
+    ),
+)
+_READ_ONLY: Final = Policy(
+    id=READ_ONLY_POLICY_ID,
+    name=READ_ONLY_POLICY_NAME,
+    description="Builtin Policy that grants unlimited read-only access to all components",
+    rules="\n".join(AclRule(each, "", True, "read").text for each in (*UNNAMED, *NAMED)),
 )
 _ANONYMOUS: Final = Token(
     accessor_id=ANONYMOUS_ACCESSOR, secret_id=ANONYMOUS_SECRET, description="Anonymous Token"
@@ -73,20 +95,28 @@ def close_bootstrap(tx: Transaction) -> None:
         tx.mark_changed(_BOOTSTRAP_INDEX)
 
 
+def _lacks_read_only(reader: Reader) -> bool:
+    return has_level(reader, LATER_FIELDS_LEVEL) and not POLICIES.get(reader, READ_ONLY_POLICY_ID)
+
+
 class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
     """Create the built-in objects that are missing. A master token counts as the bootstrap."""
 
     master_secret: str = ""
 
     def is_needed(self, reader: Reader) -> bool:
-        if self.master_secret and not bootstrap_index(reader):
+        if _lacks_read_only(reader) or (self.master_secret and not bootstrap_index(reader)):
             return True
         secrets = (ANONYMOUS_SECRET, self.master_secret)
         return any(token_with_secret(reader, secret) is None for secret in secrets if secret)
 
     def apply(self, tx: Transaction) -> None:
-        if POLICIES.get(tx, MANAGEMENT_POLICY_ID) is None:
-            POLICIES.save(tx, _MANAGEMENT)
+        management = POLICIES.get(tx, MANAGEMENT_POLICY_ID) or POLICIES.save(tx, _MANAGEMENT)
+        if _lacks_read_only(tx):
+            POLICIES.save(tx, _READ_ONLY)
+            # Otherwise `mesh = "read"` in a second policy would restrict a management token.
+            parts = "".join(f'\n{resource} = "write"' for resource in OPERATOR_PARTS)
+            POLICIES.save(tx, replace(management, rules=_MANAGEMENT.rules + parts))
         if find_token(tx, ANONYMOUS_ACCESSOR) is None:
             save_token(tx, self.completed(_ANONYMOUS))
         if secret := self.master_secret:

@@ -189,6 +189,10 @@ LOGINS: Final = Table("acl-logins", _Pointer)
 _POLICY_NAMES, _ROLE_NAMES = POLICIES.names, ROLES.names
 
 
+def has_later_fields(holder: Token | AclRole) -> bool:
+    return bool(holder.templated_policies or (isinstance(holder, Token) and holder.name))
+
+
 def acl_index(reader: Reader) -> int:
     """The index of the last change of any token, policy or role."""
     return max_index(reader, RULES_INDEX, TOKENS_INDEX, _LOCAL_TOKENS_INDEX)
@@ -263,10 +267,15 @@ def with_current_links(reader: Reader, token: Token) -> Token:
     return replace(token, policies=policies, roles=ROLES.current(reader, token.roles))
 
 
+def canonical_bytes(record: Token | Policy | AclRole) -> bytes:
+    """The same bytes in each version. A struct with over 15 fields would get a longer header."""
+    return msgspec.msgpack.encode(msgspec.to_builtins(record))
+
+
 def content_hash(record: Token | Policy | AclRole) -> bytes:
     """A hash of a record that is the same in each datacenter. It covers a token's secret."""
     content = replace(record, create_index=0, modify_index=0)
-    return hashlib.sha256(msgspec.msgpack.encode(content)).digest()
+    return hashlib.sha256(canonical_bytes(content)).digest()
 
 
 def login_key(auth_method: str, *, local: bool) -> tuple[str, ...]:

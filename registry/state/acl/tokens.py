@@ -7,11 +7,14 @@ checks `Token.is_expired`.
 from __future__ import annotations
 
 from collections.abc import Generator
+from itertools import chain
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.acl.rights import Rights
+from registry.acl.templates import SERVICE_TEMPLATE
 from registry.errors import Rejected
 from registry.state.acl.tables import (
     LINKS_TOPIC,
@@ -27,6 +30,7 @@ from registry.state.acl.tables import (
     acl_index,
     find_token,
     first_to_expire,
+    has_later_fields,
     link_topics,
     remove_token,
     save_token,
@@ -41,21 +45,26 @@ from registry.state.acl.validation import (
     size_refusal,
     with_merged_identities,
 )
-from registry.state.base import Listing, Refused, Transaction
+from registry.state.base import LATER_FIELDS_LEVEL, Listing, Refused, Transaction
+from registry.state.level import has_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
-from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, Token
+from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, AclRole, Policy, Token
 from registry.values.durations import HOUR, MILLISECOND, SECOND, format_duration
 from registry.values.quote import quote
 from registry.values.uuids import strict_uuid_error
 
 LIFETIME_NS_MIN: Final = 60 * SECOND
-LIFETIME_NS_MAX: Final = 24 * HOUR
 
 RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
 #: Expired tokens that one command deletes. This takes a few milliseconds.
 _REAPED_MAX: Final = 64
+
+
+def lifetime_ns_max(reader: Reader) -> int:
+    """The longest lifetime of a token that expires: the longest duration of Go, once a day."""
+    return 2**63 - 1 if has_level(reader, LATER_FIELDS_LEVEL) else 24 * HOUR
 
 
 class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True):
@@ -64,12 +73,15 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
     token: Token
     ttl_ns: int = 0
 
+    def has_later_fields(self) -> bool:
+        return has_later_fields(self.token)
+
     def is_global(self, reader: Reader) -> bool:
         return not self.token.local
 
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.completed(self.token)
-        if error := ids_error(tx, token) or self._expiry_error():
+        if error := ids_error(tx, token) or self._expiry_error(lifetime_ns_max(tx)):
             return Refused(error)
         if token.auth_method:
             return Refused("AuthMethod field is disallowed outside of Login")
@@ -77,19 +89,19 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
             token = replace(token, expires_ms=self.now_ms + self.ttl_ns // MILLISECOND)
         return _save_valid(tx, token)
 
-    def _expiry_error(self) -> str | None:
+    def _expiry_error(self, longest_ns: int) -> str | None:
         expires_ms = self.token.expires_ms
         if self.ttl_ns < 0:
             return f"Token Expiration TTL '{format_duration(self.ttl_ns)}' should be > 0"
         if self.ttl_ns and expires_ms:
             return "Token Expiration TTL and Expiration Time cannot both be set"
         left_ns = self.ttl_ns or (expires_ms - self.now_ms) * MILLISECOND
-        if not (self.ttl_ns or expires_ms) or LIFETIME_NS_MIN <= left_ns <= LIFETIME_NS_MAX:
+        if not (self.ttl_ns or expires_ms) or LIFETIME_NS_MIN <= left_ns <= longest_ns:
             return None
         if left_ns < 0:
             return "ExpirationTime cannot be before CreateTime"
         is_short = left_ns < LIFETIME_NS_MIN
-        side, limit_ns = ("less", LIFETIME_NS_MIN) if is_short else ("more", LIFETIME_NS_MAX)
+        side, limit_ns = ("less", LIFETIME_NS_MIN) if is_short else ("more", longest_ns)
         return (
             f"ExpirationTime cannot be {side} than {format_duration(limit_ns)} in the future "
             f"(was {format_duration(left_ns)})"
@@ -126,7 +138,7 @@ def _save_valid(tx: Transaction, token: Token) -> Token | Refused:
         return Refused(error)
     if token.rules or token.legacy_type:
         return Refused("Rules cannot be specified for this token")
-    token = with_current_links(tx, with_merged_identities(token))
+    token = with_current_links(tx, with_merged_identities(tx, token))
     return size_refusal(token) or save_token(tx, token)
 
 
@@ -140,6 +152,9 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
 
     token: Token
     ttl_ns: int = 0
+
+    def has_later_fields(self) -> bool:
+        return has_later_fields(self.token)
 
     def is_global(self, reader: Reader) -> bool:
         return not (self.token.local or _is_local(reader, self.token.accessor_id))
@@ -216,6 +231,10 @@ class ReapTokens(AclDuty, tag="acl-token-reap", frozen=True, kw_only=True):
             remove_token(tx, token.accessor_id)
 
 
+def _shown(rights: Rights, token: Token) -> Token:
+    return token if rights.allows("acl", "", "write") else replace(token, secret_id=HIDDEN)
+
+
 class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
     """The token with an accessor, or None. Only acl write shows its secret."""
 
@@ -224,9 +243,7 @@ class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
     accessor: str
 
     def visible(self, rights: Rights, value: Any) -> Any:
-        if isinstance(value, Token) and not rights.allows("acl", "", "write"):
-            return replace(value, secret_id=HIDDEN)
-        return value
+        return _shown(rights, value) if isinstance(value, Token) else value
 
     def run(self, reader: Reader) -> tuple[int, Token | Refused | None]:
         if error := lookup_error("token", self.accessor):
@@ -236,6 +253,40 @@ class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (accessor_topic(self.accessor), *link_topics(find_token(reader, self.accessor)))
+
+
+class ExpandedToken(msgspec.Struct, frozen=True):
+    """A token with its roles, and with the policies that it or these roles link."""
+
+    token: Token
+    roles: tuple[AclRole, ...]
+    policies: tuple[Policy, ...]
+    default_policy: str = ""  # of the answering server
+
+
+class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=True):
+    """Like `GetToken`, with the linked objects."""
+
+    reads_tokens = True
+
+    accessor: str
+
+    def visible(self, rights: Rights, value: Any) -> Any:
+        if not isinstance(value, ExpandedToken):
+            return value
+        token = _shown(rights, value.token)
+        return replace(value, token=token, default_policy=rights.default_policy)
+
+    def run(self, reader: Reader) -> tuple[int, ExpandedToken | Refused | None]:
+        index, token = GetToken(accessor=self.accessor).run(reader)
+        if not isinstance(token, Token):
+            return index, token
+        roles = tuple(
+            replace(role, policies=POLICIES.current(reader, role.policies))
+            for role in ROLES.linked(reader, token.roles)
+        )
+        links = dict.fromkeys(chain(token.policies, *(role.policies for role in roles)))
+        return index, ExpandedToken(token, roles, tuple(POLICIES.linked(reader, tuple(links))))
 
 
 class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
@@ -258,7 +309,10 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
 
 
 class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True):
-    """The tokens that are valid at a time and match each filter that is set, without secrets."""
+    """The tokens that are valid at a time and match each filter that is set.
+
+    Only acl write shows their secrets.
+    """
 
     reads_tokens = True
     waits_for = (TOKENS_TOPIC, LINKS_TOPIC)
@@ -269,6 +323,9 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
     auth_method: str = ""
     service: str = ""
 
+    def visible(self, rights: Rights, value: Any) -> Any:
+        return [_shown(rights, token) for token in value]
+
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
         for stored in TOKENS.scan(reader):
             token = with_current_links(reader, stored)
@@ -276,8 +333,16 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
                 self.policy.lower() in ("", *(link.id for link in token.policies))
                 and self.role.lower() in ("", *(link.id for link in token.roles))
                 and self.auth_method.lower() in ("", token.auth_method.lower())
-                and self.service in ("", *(one.service_name for one in token.service_identities))
+                and self.service in ("", *_service_names(token))
                 and not token.is_expired(self.at_ms)
             ):
-                yield replace(token, secret_id="")
+                yield token
         return acl_index(reader)
+
+
+def _service_names(token: Token) -> list[str]:
+    templated = (one for one in token.templated_policies if one.template_name == SERVICE_TEMPLATE)
+    return [
+        *(one.service_name for one in token.service_identities),
+        *(one.variable for one in templated),
+    ]

@@ -5,19 +5,28 @@ from __future__ import annotations
 import re
 from typing import Any, Final, TypeVar
 
-import msgspec
 from msgspec.structs import astuple, replace
 
-from registry.state.acl.tables import NamedTable
-from registry.state.base import Refused
+from registry.acl.templates import is_identity_name, template_error
+from registry.state.acl.tables import NamedTable, canonical_bytes
+from registry.state.base import LATER_FIELDS_LEVEL, Refused
+from registry.state.level import has_level
 from registry.storage.store import Reader
-from registry.values.acl import AclLink, AclRole, Policy, ServiceIdentity, Token
+from registry.values.acl import (
+    READ_ONLY_POLICY_ID,
+    AclLink,
+    AclRole,
+    Policy,
+    ServiceIdentity,
+    Token,
+)
 from registry.values.quote import quote
 from registry.values.uuids import loose_uuid_error
 
 _Holder = TypeVar("_Holder", Token, AclRole)
 
 NAME_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
+_POLICY_CHARACTERS: Final = "Only alphanumeric characters, a single '/', '-' and '_' are allowed"
 _NAME_LENGTH_MAX: Final = {"policy": 128, "role": 256}
 #: Links or identities of one kind in a token or role. This bounds the time of a command.
 _ITEMS_MAX: Final = 1000
@@ -26,7 +35,7 @@ _RECORD_BYTES_MAX: Final = 512 * 1024
 
 
 def size_refusal(record: Token | Policy | AclRole) -> Refused | None:
-    if len(msgspec.msgpack.encode(record)) <= _RECORD_BYTES_MAX:
+    if len(canonical_bytes(record)) <= _RECORD_BYTES_MAX:
         return None
     return Refused(f"the object is too large: the limit is {_RECORD_BYTES_MAX} bytes", "too-large")
 
@@ -36,6 +45,11 @@ def lookup_error(noun: str, record_id: str) -> str | None:
     return error and f"failed acl {noun} lookup: index error: {error}"
 
 
+def is_policy_name(name: str) -> bool:
+    is_short = len(name) <= _NAME_LENGTH_MAX["policy"]
+    return is_short and re.fullmatch(r"[A-Za-z0-9_-]+(/[A-Za-z0-9_-]*)?", name) is not None
+
+
 def naming_error(
     reader: Reader, table: NamedTable[Any], record: Policy | AclRole, *, is_new: bool
 ) -> str | None:
@@ -43,7 +57,12 @@ def naming_error(
     noun, title = table.noun, table.noun.title()
     if not record.name:
         return f"Invalid {title}: no Name is set"
-    if (
+    if isinstance(record, Policy) and "/" in record.name and has_level(reader, LATER_FIELDS_LEVEL):
+        if not is_policy_name(record.name):
+            return f"Invalid Policy: invalid Name. {_POLICY_CHARACTERS}"
+        if record.name.lower().startswith("builtin/") and record.id != READ_ONLY_POLICY_ID:
+            return "Invalid Policy: invalid Name. Names cannot be prefixed with 'builtin/'"
+    elif (
         not re.fullmatch(r"[A-Za-z0-9_-]+", record.name)
         or len(record.name) > _NAME_LENGTH_MAX[noun]
     ):
@@ -71,13 +90,10 @@ def links_error(
     return None
 
 
-def is_identity_name(name: str) -> bool:
-    return re.fullmatch(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?", name) is not None
-
-
 def identities_error(holder: Token | AclRole) -> str | None:
     noun = "token" if isinstance(holder, Token) else "role"
-    if max(len(holder.service_identities), len(holder.node_identities)) > _ITEMS_MAX:
+    kinds = holder.service_identities, holder.node_identities, holder.templated_policies
+    if max(map(len, kinds)) > _ITEMS_MAX:
         return f"Too many identities: at most {_ITEMS_MAX} of each kind are allowed"
     for service in holder.service_identities:
         subject = f"Service identity {quote(service.service_name)}"
@@ -93,17 +109,28 @@ def identities_error(holder: Token | AclRole) -> str | None:
             return f"Node identity is missing the {field} field on this {noun}"
         if not is_identity_name(node.node_name):
             return f"Node identity has an invalid name. {NAME_CHARACTERS}"
-    return None
+    return next(filter(None, map(template_error, holder.templated_policies)), None)
 
 
-def with_merged_identities(holder: _Holder) -> _Holder:
-    """The token or role with each identity once, in the order of the names."""
+def with_merged_identities(reader: Reader, holder: _Holder) -> _Holder:
+    """The token or role with each identity and templated policy once.
+
+    A list without duplicates keeps its order, because clients compare what they read with what they
+    wrote. Other lists of identities are sorted, as are all below `LATER_FIELDS_LEVEL`.
+    """
+    keeps_order = has_level(reader, LATER_FIELDS_LEVEL)
+    services, nodes = holder.service_identities, holder.node_identities
     scopes: dict[str, list[tuple[str, ...]]] = {}
-    for service in holder.service_identities:
+    for service in services:
         scopes.setdefault(service.service_name, []).append(service.datacenters)
-    services = tuple(
-        ServiceIdentity(name, tuple(sorted(set().union(*lists))) if all(lists) else ())
-        for name, lists in sorted(scopes.items())
+    if not keeps_order or len(scopes) < len(services):
+        services = tuple(
+            ServiceIdentity(name, tuple(sorted(set().union(*lists))) if all(lists) else ())
+            for name, lists in sorted(scopes.items())
+        )
+    if not keeps_order or len(set(nodes)) < len(nodes):
+        nodes = tuple(sorted(set(nodes), key=astuple))
+    templated = tuple(dict.fromkeys(holder.templated_policies))
+    return replace(
+        holder, service_identities=services, node_identities=nodes, templated_policies=templated
     )
-    nodes = tuple(sorted(set(holder.node_identities), key=astuple))
-    return replace(holder, service_identities=services, node_identities=nodes)

@@ -110,7 +110,7 @@ def write_need(kind: str, name: str) -> Need:
     """The right to write an entry. Gateways and proxy defaults concern more than one service."""
     if kind.startswith("service-"):
         return Need("service", name, "write")
-    return Need("operator", "", "write")
+    return Need("mesh", "", "write")
 
 
 def _validate_write(rights: Rights, reader: Reader, kind: str, name: str) -> None:

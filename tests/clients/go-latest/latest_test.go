@@ -120,15 +120,24 @@ func TestFilters(t *testing.T) {
 	}
 }
 
-func TestACLFieldsOfAbsentFeatures(t *testing.T) {
+func TestACLTemplatedPolicies(t *testing.T) {
 	acl := connect(t).ACL()
-	templated := []*api.ACLTemplatedPolicy{{TemplateName: "builtin/dns"}}
-	_, _, err := acl.TokenCreate(&api.ACLToken{TemplatedPolicies: templated}, nil)
-	refused(t, err, "templated policies are not part of this registry")
-	rule := &api.ACLBindingRule{AuthMethod: "none", BindVars: &api.ACLTemplatedPolicyVariables{}}
-	_, _, err = acl.BindingRuleCreate(rule, nil)
-	refused(t, err, "cannot find auth method") // the empty field was accepted
-	rule.BindVars.Name = "web"
-	_, _, err = acl.BindingRuleCreate(rule, nil)
-	refused(t, err, "templated policies are not part of this registry")
+	variables := &api.ACLTemplatedPolicyVariables{Name: "web"}
+	templated := &api.ACLTemplatedPolicy{TemplateName: "builtin/service", TemplateVariables: variables}
+	token, _, err := acl.TokenCreate(&api.ACLToken{TemplatedPolicies: []*api.ACLTemplatedPolicy{templated}}, nil)
+	must(t, err)
+	preview, _, err := acl.TemplatedPolicyPreview(templated, nil)
+	must(t, err)
+	expanded, _, err := acl.TokenReadExpanded(token.AccessorID, nil)
+	must(t, err)
+	equal(t, expanded.TemplatedPolicies[0].TemplateVariables.Name, "web")
+	equal(t, expanded.ExpandedPolicies[0].Rules, preview.Rules)
+	templates, _, err := acl.TemplatedPolicyList(nil)
+	must(t, err)
+	template, _, err := acl.TemplatedPolicyReadByName("builtin/dns", nil)
+	must(t, err)
+	equal(t, *template, templates["builtin/dns"])
+	missing, _, err := acl.PolicyReadByName("teams/none", nil)
+	must(t, err)
+	equal(t, missing == nil, true)
 }

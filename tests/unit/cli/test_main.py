@@ -51,7 +51,8 @@ SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace"}
 FLAGS: dict[str, tuple[str, set[str]]] = {
     "acl auth-method create": (
         "config description display-name format kubernetes-ca-cert kubernetes-host"
-        " kubernetes-service-account-jwt max-token-ttl meta name token-locality type",
+        " kubernetes-service-account-jwt max-token-ttl meta name token-locality token-name-format"
+        " type",
         SERVER_FLAGS,
     ),
     "acl auth-method delete": ("name", SERVER_FLAGS),
@@ -59,18 +60,19 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "acl auth-method read": ("format meta name", SERVER_FLAGS),
     "acl auth-method update": (
         "config description display-name format kubernetes-ca-cert kubernetes-host"
-        " kubernetes-service-account-jwt max-token-ttl meta name no-merge token-locality",
+        " kubernetes-service-account-jwt max-token-ttl meta name no-merge token-locality"
+        " token-name-format",
         SERVER_FLAGS,
     ),
     "acl binding-rule create": (
-        "bind-name bind-type description format meta method selector",
+        "bind-name bind-type bind-vars description format meta method selector",
         SERVER_FLAGS,
     ),
     "acl binding-rule delete": ("id", SERVER_FLAGS),
     "acl binding-rule list": ("format meta method", SERVER_FLAGS),
     "acl binding-rule read": ("format id meta", SERVER_FLAGS),
     "acl binding-rule update": (
-        "bind-name bind-type description format id meta no-merge selector",
+        "bind-name bind-type bind-vars description format id meta no-merge selector",
         SERVER_FLAGS,
     ),
     "acl bootstrap": ("format", SERVER_FLAGS),
@@ -87,32 +89,41 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl role create": (
-        "description format meta name node-identity policy-id policy-name service-identity",
+        "description format meta name node-identity policy-id policy-name service-identity"
+        " templated-policy templated-policy-file var",
         SERVER_FLAGS,
     ),
     "acl role delete": ("id name", SERVER_FLAGS),
     "acl role list": ("format meta", SERVER_FLAGS),
     "acl role read": ("format id meta name", SERVER_FLAGS),
     "acl role update": (
-        "description format id meta name no-merge node-identity policy-id policy-name"
-        " service-identity",
+        "append-templated-policy append-templated-policy-file description format id meta name"
+        " no-merge node-identity policy-id policy-name replace-templated-policy"
+        " replace-templated-policy-file service-identity var",
         SERVER_FLAGS,
     ),
     "acl set-agent-token": ("", SERVER_FLAGS),
     "acl suggest": ("accessor format", SERVER_FLAGS),
-    "acl token clone": ("description format id", SERVER_FLAGS),
+    "acl templated-policy list": ("format", SERVER_FLAGS),
+    "acl templated-policy preview": ("file format name var", SERVER_FLAGS),
+    "acl templated-policy read": ("format meta name", SERVER_FLAGS),
+    "acl token clone": ("accessor-id description format id", SERVER_FLAGS),
     "acl token create": (
-        "accessor description expires-ttl format local meta node-identity policy-id policy-name"
-        " role-id role-name secret service-identity",
+        "accessor description expires-ttl format local meta name node-identity policy-id"
+        " policy-name role-id role-name secret service-identity templated-policy"
+        " templated-policy-file var",
         SERVER_FLAGS,
     ),
-    "acl token delete": ("id", SERVER_FLAGS),
+    "acl token delete": ("accessor-id id", SERVER_FLAGS),
     "acl token list": ("format meta", SERVER_FLAGS),
-    "acl token read": ("format id meta self", SERVER_FLAGS),
+    "acl token read": ("accessor-id expanded format id meta self", SERVER_FLAGS),
     "acl token update": (
-        "description format id merge-node-identities merge-policies merge-roles"
-        " merge-service-identities meta node-identity policy-id policy-name role-id role-name"
-        " service-identity upgrade-legacy",
+        "accessor-id append-node-identity append-policy-id append-policy-name append-role-id"
+        " append-role-name append-service-identity append-templated-policy"
+        " append-templated-policy-file description format id merge-node-identities merge-policies"
+        " merge-roles merge-service-identities meta name node-identity policy-id policy-name"
+        " replace-templated-policy replace-templated-policy-file role-id role-name"
+        " service-identity upgrade-legacy var",
         SERVER_FLAGS,
     ),
     "acl translate-rules": ("token-accessor token-secret", SERVER_FLAGS),

@@ -163,6 +163,7 @@ ACL_QUERIES = (
     *asked(grants.ResolveToken, secret=ACL_SECRETS),
     *asked(tokens.GetOwnToken, secret=ACL_SECRETS),
     *asked(tokens.GetToken, accessor=ACL_IDS),
+    *asked(tokens.GetExpandedToken, accessor=ACL_IDS),
     *asked(explaining.GetGrant, accessor=ACL_IDS),
     explaining.GetCallerRights(),
     *asked(tokens.ListTokens, policy=("", ACL_IDS[0])),

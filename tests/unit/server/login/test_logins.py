@@ -158,6 +158,37 @@ async def test_limits_of_logins(agent: InProcessAgent, monkeypatch: pytest.Monke
     assert {*map(type, results)} == {Token, Overloaded}
 
 
-async def test_kubernetes_is_refused_by_name(agent: InProcessAgent) -> None:
-    answer = await put(agent, "auth-method", Name="k", Type="kubernetes", Config={"Host": "a"})
-    assert 'the type "kubernetes" is not supported' in answer.text
+async def test_policies_and_templates_are_bound(agent: InProcessAgent) -> None:
+    async def bind(**rule: Any) -> httpx.Response:
+        return await put(agent, "binding-rule", AuthMethod="bound", **rule)
+
+    async def login(team: str) -> httpx.Response:
+        body = {"AuthMethod": "bound", "BearerToken": ISSUER.token(team)}
+        return await agent.http.post("/v1/acl/login", json=body)
+
+    config = ISSUER.config | {"ClaimMappings": {"sub": "team"}}
+    method = {"Name": "bound", "Type": "jwt", "Config": config}
+    unknown = await put(agent, "auth-method", TokenNameFormat="${value.x}", **method)
+    assert 'no variable "value.x"' in unknown.text
+    await put(agent, "auth-method", TokenNameFormat="${auth_method_name}-${value.team}", **method)
+    await put(agent, "policy", Name="teams/blue")
+    await bind(BindType="policy", BindName="teams/${value.team}")
+    assert (await login("red")).status_code == 403
+
+    template = {"BindType": "templated-policy", "BindName": "builtin/service"}
+    assert "name is required" in (await bind(**template)).text
+    assert "no variable" in (await bind(**template, BindVars={"Name": "${value.x}"})).text
+    assert (
+        "cannot be set" in (await bind(BindType="node", BindName="a", BindVars={"Name": "a"})).text
+    )
+    variables = {"Name": "${value.team}"}
+    assert (await bind(**template, BindVars=variables)).json()["BindVars"] == variables
+    token = (await login("Blue")).json()
+    assert (token["Name"], token["Policies"][0]["Name"]) == ("bound-Blue", "teams/blue")
+    assert token["TemplatedPolicies"] == [
+        {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "blue"}}
+    ]
+    assert "is invalid" in (await login('a" {} acl = "write')).text
+    assert (
+        "is invalid" in (await login("a_")).text
+    )  # a valid name of a policy, but not of a service

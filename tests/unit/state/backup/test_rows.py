@@ -13,7 +13,7 @@ from registry.state.acl.login import SetAuthMethod, SetBindingRule
 from registry.state.acl.policies import SetRole
 from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
-from registry.state.acl.tokens import LIFETIME_NS_MAX, CreateToken
+from registry.state.acl.tokens import LIFETIME_NS_MIN, CreateToken
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
 from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
@@ -106,7 +106,7 @@ def full() -> Replica:
         SetUpAcl(),
         StoreReplicas(replicas=Replicas(tokens=(Token(accessor_id="a", auth_method="m"),))),
         SetRole(role=AclRole(name="r")),
-        CreateToken(token=Token(), ttl_ns=LIFETIME_NS_MAX),
+        CreateToken(token=Token(), ttl_ns=24 * 60 * LIFETIME_NS_MIN),
         SetAuthMethod(method=AclAuthMethod(name="m", type="jwt")),
         SetBindingRule(rule=BindingRule(auth_method="m", bind_type="role", bind_name="r")),
     ]

@@ -1,0 +1,68 @@
+"""Reads templated policies from flags and from files."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from registry.cli.acl.objects import Fields, read_text
+from registry.cli.command import CommandError, Invocation, fails_as
+from registry.errors import Rejected
+from registry.goflags import Flag
+
+VAR = Flag("var", "A variable of the templated policy, as name:VALUE.", repeat=True)
+
+
+def template_flags(prefix: str = "", verb: str = "use") -> tuple[Flag, Flag]:
+    name = f"{prefix}templated-policy"
+    return (
+        Flag(name, f"A templated policy to {verb}, such as builtin/dns. See -var.", default=""),
+        Flag(
+            f"{name}-file", f"File with templated policies to {verb}.", default="", metavar="path"
+        ),
+    )
+
+
+def given_templates(call: Invocation, name_flag: str, file_flag: str) -> list[Fields]:
+    """The templated policies of two flags. -var belongs to the first one."""
+    found = _read_file(call[file_flag]) if call[file_flag] else []
+    if call[name_flag]:
+        variables = dict(map(_variable, call["var"]))
+        with fails_as("Error in -var"):
+            found.insert(0, _template(call[name_flag], variables))
+    return found
+
+
+def _variable(text: str) -> tuple[str, str]:
+    name, colon, value = text.partition(":")
+    if not colon:
+        raise CommandError(f'Malformed -var argument: "{text}": expected name:VALUE')
+    return name, value
+
+
+def _read_file(path: str) -> list[Fields]:
+    """The blocks `TemplatedPolicy "builtin/service" { Name = "web" }` of a file."""
+    from registry.acl.rules import named_blocks  # late: few commands need the parser
+    from registry.values.hcl import HclReader
+
+    text = read_text(f"@{path}", "Error loading templated policies:")
+    with fails_as(f"Error loading templated policies: {path}"):
+        document = HclReader(text, joins_lists=True).read()
+        if {word.lower() for word in document} != {"templatedpolicy"}:
+            raise Rejected('expected blocks such as TemplatedPolicy "builtin/node" { Name = "a" }')
+        return [
+            _template(name, body)
+            for word, blocks in document.items()
+            for name, body in named_blocks(word, blocks)
+        ]
+
+
+def _template(name: str, body: dict[str, Any]) -> Fields:
+    template: Fields = {"TemplateName": name}
+    for key, value in body.items():
+        if key.lower() == "name":
+            template["TemplateVariables"] = {"Name": value}
+        elif key.lower() == "datacenters" and isinstance(value, list):
+            template["Datacenters"] = value
+        else:
+            raise Rejected(f'unknown variable "{key}": templated policies have only "name"')
+    return template
