@@ -36,6 +36,7 @@ def test_a_policy_a_role_and_a_token_are_created(
     page.get_by_label("Lifetime").fill("8h")
     page.get_by_label("pipeline").press("Space")
     page.get_by_label("Service identities").fill("cart:dc1")
+    page.get_by_label("Templated policies").fill("builtin/node:app:dc1 builtin/dns")
     inspect(page, "new-token")
     save(page)
 
@@ -47,6 +48,15 @@ def test_a_policy_a_role_and_a_token_are_created(
     inspect(page, "token")
     path = f"/v1/acl/token/{page.url.rpartition('/')[2]}"
     created = admin.get(path).json()
+    assert created["TemplatedPolicies"] == [
+        {
+            "TemplateName": "builtin/node",
+            "TemplateVariables": {"Name": "app"},
+            "Datacenters": ["dc1"],
+        },
+        {"TemplateName": "builtin/dns"},
+    ]
+    expect(main).to_contain_text("builtin/node:app:dc1 builtin/dns")
     assert created["SecretID"] not in page.content()
     press(page, "Show the secret")
     expect(main).to_contain_text(created["SecretID"])

@@ -27,7 +27,7 @@
       <button class="button" onclick={toggle}><Icon name="eye" size={16} />{t(secret ? "hide" : "show")}</button>
     </dd>
   {/if}
-  {#each ["description", "datacenters", "services", "nodes", "method", "scope"] as const as name}
+  {#each ["description", "datacenters", "services", "nodes", "templates", "method", "scope"] as const as name}
     {#if fields[name]}<dt>{t(name)}</dt><dd>{fields[name]}</dd>{/if}
   {/each}
   {#each ["policies", "roles"] as const as kind}

@@ -53,7 +53,7 @@
   }
 </script>
 
-{#snippet hinted(name: "name" | "datacenters" | "services" | "nodes" | "lifetime")}
+{#snippet hinted(name: "name" | "datacenters" | "services" | "nodes" | "templates" | "lifetime")}
   <div class="field">
     <label for={name}>{t(name)}</label>
     <input id={name} aria-describedby="{name}-hint" required={name === "name"} autocomplete="off" autocapitalize="off" spellcheck="false" bind:value={fields[name]} />
@@ -74,6 +74,7 @@
       {#if kind === "tokens"}<Links kind="roles" bind:chosen={fields.roles} />{/if}
     </div>
     <div class="columns">{@render hinted("services")}{@render hinted("nodes")}</div>
+    {@render hinted("templates")}
     {#if kind === "tokens" && !id}<label class="choice"><input type="checkbox" bind:checked={fields.isLocal} />{t("local")}</label>{/if}
   {:else if !isBuiltIn(initial)}
     <div class="field">

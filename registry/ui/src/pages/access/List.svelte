@@ -15,9 +15,9 @@
   const { kind, items }: { kind: Kind; items: AclObject[] | undefined } = $props();
 
   function rowOf(item: AclObject) {
-    const { policies, roles, services, nodes, datacenters } = fieldsOf(item);
+    const { policies, roles, services, nodes, templates, datacenters } = fieldsOf(item);
     const links = [...policies, ...roles].map((link) => link.Name);
-    const about = [item.Name && item.Description, ...links, services, nodes, datacenters].filter(Boolean).join(" · ");
+    const about = [item.Name && item.Description, ...links, services, nodes, templates, datacenters].filter(Boolean).join(" · ");
     return { item, about, id: idOf(item), title: titleOf(item), text: searchable([titleOf(item), idOf(item), about]) };
   }
 

@@ -7,7 +7,7 @@
   const { subject, version }: { subject: Explained; version?: unknown } = $props();
 
   const NAMED = ["key", "service", "node", "session", "event", "query", "agent"];
-  const UNNAMED = ["operator", "keyring", "acl"];
+  const UNNAMED = ["operator", "keyring", "acl", "mesh"];
 
   let Resource = $state("key");
   let Access = $state("read");

@@ -1,10 +1,21 @@
 /** Converts between tokens, policies or roles and the texts of forms and comparisons. */
 
 import { router } from "../../lib/router.svelte";
-import type { AclObject, Kind, Link } from "./objects";
+import type { AclObject, Kind, Link, Templated } from "./objects";
 import { t } from "./words";
 
 const split = (text: string): string[] => text.split(/\s+/).filter(Boolean);
+
+/** A templated policy is spelled `TEMPLATE:NAME:DATACENTERS`, without the empty parts at the end. */
+const templatesText = (item: AclObject): string =>
+  (item.TemplatedPolicies ?? [])
+    .map((each) => [each.TemplateName, each.TemplateVariables?.Name, each.Datacenters?.join(",")].join(":").replace(/:+$/, ""))
+    .join(" ");
+
+function templatedOf(text: string): Templated {
+  const [TemplateName = "", Name, datacenters] = text.split(":");
+  return { TemplateName, TemplateVariables: Name ? { Name } : undefined, Datacenters: datacenters?.split(",") };
+}
 
 /** Identities are spelled as on the command line: `web:dc1,dc2`. */
 export const fieldsOf = (item: AclObject) => ({
@@ -18,6 +29,7 @@ export const fieldsOf = (item: AclObject) => ({
     .map(({ ServiceName, Datacenters }) => (Datacenters?.length ? `${ServiceName}:${Datacenters.join(",")}` : ServiceName))
     .join(" "),
   nodes: (item.NodeIdentities ?? []).map((each) => `${each.NodeName}:${each.Datacenter}`).join(" "),
+  templates: templatesText(item),
   isLocal: item.Local ?? false,
   lifetime: item.ExpirationTTL ?? "",
 });
@@ -36,11 +48,13 @@ export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved:
       const [NodeName = "", Datacenter = router.place.datacenter] = text.split(":");
       return { NodeName, Datacenter };
     }),
+    TemplatedPolicies: fields.templates === templatesText(saved) ? saved.TemplatedPolicies : split(fields.templates).map(templatedOf),
   };
   if (kind === "roles") return { ...named, ...grants };
   return {
     ...grants,
     AccessorID: saved.AccessorID,
+    Name: saved.Name,
     AuthMethod: saved.AuthMethod,
     ExpirationTime: saved.ExpirationTime,
     ExpirationTTL: fields.lifetime.trim() || undefined,
@@ -64,6 +78,7 @@ export function outlineOf(item: AclObject): string {
     [t("roles"), names(fields.roles)],
     [t("services"), split(fields.services)],
     [t("nodes"), split(fields.nodes)],
+    [t("templates"), split(fields.templates)],
     [t("rules"), fields.rules.split("\n")],
   ];
   return sections

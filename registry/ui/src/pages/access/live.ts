@@ -6,6 +6,8 @@ import { Latest } from "../../lib/connection.svelte";
 export const followAcl = <T>(target: string): Latest<Answer<T>> =>
   new Latest<Answer<T>>(async (signal, last) => {
     const answer = await get<T>(path("/v1/acl", target), { index: last?.index }, { signal });
+    // No page holds a secret before the user asks.
+    if (target === "tokens") for (const token of answer.value as { SecretID?: string }[]) delete token.SecretID;
     if (last) void loadRights();
     return answer;
   }, PAUSE_MS);

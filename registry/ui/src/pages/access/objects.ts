@@ -15,6 +15,12 @@ export interface Link {
   Name: string;
 }
 
+export interface Templated {
+  TemplateName: string;
+  TemplateVariables?: { Name: string };
+  Datacenters?: string[];
+}
+
 export interface AclObject {
   ID?: string;
   AccessorID?: string;
@@ -26,6 +32,7 @@ export interface AclObject {
   Roles?: Link[] | null;
   ServiceIdentities?: { ServiceName: string; Datacenters?: string[] | null }[] | null;
   NodeIdentities?: { NodeName: string; Datacenter: string }[] | null;
+  TemplatedPolicies?: Templated[] | null;
   Local?: boolean;
   AuthMethod?: string;
   CreateTime?: string;
@@ -38,7 +45,7 @@ export const idOf = (item: AclObject): string => item.AccessorID ?? item.ID ?? "
 export const titleOf = (item: AclObject): string => item.Name || item.Description || idOf(item);
 export const isOwn = (item: AclObject): boolean => idOf(item) === identity().token?.accessor;
 
-/** The anonymous token and the policy global-management cannot be deleted. */
+/** The anonymous token and the two built-in policies cannot be deleted. */
 export const isBuiltIn = (item: AclObject): boolean => /^[0-]{35}[12]$/.test(idOf(item));
 
 /** True also if the rights are unknown: the server then decides. */
