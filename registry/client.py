@@ -242,8 +242,9 @@ class Client:
         pairs = _pairs(parameters or {})
         if self.settings.datacenter:
             pairs.append(("dc", self.settings.datacenter))
-        if namespace := self.settings.namespace or environment("NAMESPACE"):
-            pairs.append(("ns", namespace))
+        namespace = self.settings.namespace or environment("NAMESPACE")
+        scope = (("ns", namespace), ("partition", environment("PARTITION")))
+        pairs += [(name, value) for name, value in scope if value not in ("", "default")]
         consistent = (parameters or {}).get("consistent")  # the two cannot be combined
         if self.settings.stale and method == "GET" and not consistent:
             pairs.append(("stale", ""))

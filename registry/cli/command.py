@@ -69,11 +69,28 @@ NAMESPACE_FLAG = Flag(
     "namespace", "Sent to the agent, which does not support namespaces.", default=""
 )
 
+
+def _only_default(reason: str) -> Callable[[str], str]:
+    def convert(value: str) -> str:
+        if value not in ("", "default"):
+            raise ValueError(reason)
+        return value
+
+    return convert
+
+
+# Refused here, because not every endpoint of an agent would refuse it.
+PARTITION_FLAG = Flag(
+    "partition",
+    'Only "default": partitions are not supported.',
+    _only_default("Partitions are a Consul Enterprise feature"),
+)
+
 #: `CommandSpec.http` -> the HTTP flags of the command.
 _HTTP_FLAGS: dict[str, tuple[Flag, ...]] = {
     "": (),
     "client": CLIENT_FLAGS,
-    "server": (*CLIENT_FLAGS, *SERVER_FLAGS, NAMESPACE_FLAG),
+    "server": (*CLIENT_FLAGS, *SERVER_FLAGS, NAMESPACE_FLAG, PARTITION_FLAG),
 }
 
 
@@ -140,7 +157,7 @@ class CommandSpec(NamedTuple):
         if self.http:
             groups.append(("HTTP API Options", CLIENT_FLAGS))
         if self.http == "server":
-            groups.append(("Server Options", SERVER_FLAGS))
+            groups.append(("Server Options", (*SERVER_FLAGS, PARTITION_FLAG)))
         return help_text(f"{PROGRAM} {self.usage}", groups, about)
 
 
@@ -182,6 +199,7 @@ class Invocation:
         flags = _HTTP_FLAGS[self.command.http]
         fields = {flag.name.replace("-", "_"): self[flag.name] for flag in flags}
         address = fields.pop("http_addr")
+        fields.pop("partition", None)
         with fails_as(self.command.no_client):
             return Client(Settings(address, **fields), self._warn_incomplete)
 

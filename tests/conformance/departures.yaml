@@ -275,6 +275,17 @@
           stderr: ['Error! Failed writing data for key x: Unexpected response code: 403 (Permission denied);
               nothing was written']
 
+- what: '`snapshot inspect` also prints the space that each type of data takes'
+  why: Today's Consul does; the first five lines are unchanged
+  cases:
+    cop-snapshot:
+      3:
+        sub: [['(?s)\nType +Count +Size\n.*KVS.*Total +\S+', TYPES], [(ID|Size|Index|Term)(\s+)\S+, \1 X]]
+        expect:
+          exit: 0
+          stdout: [ID X, Size X, Index X, Term X, Version      1, TYPES]
+          stderr: []
+
 - what: '`kv put` refuses invalid base64, `-modify-index` without `-cas`, and several of `-cas`, `-acquire`
     and `-release`'
   why: It would report success for another write than the requested one

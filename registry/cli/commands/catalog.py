@@ -10,6 +10,7 @@ from registry.client import key_path
 from registry.goflags import Flag, pairs_flag, switch
 
 NODE_META = pairs_flag("node-meta", "Only nodes with this metadata; repeatable.")
+PEER = Flag("peer", "Sent to the agent, which does not support peering.", default="")
 
 
 def _get(call: Invocation, what: str, path: str, parameters: dict[str, Any]) -> Any:
@@ -36,6 +37,7 @@ def datacenters(call: Invocation) -> None:
     Flag("filter", "Only nodes that match this filter expression.", default=""),
     Flag("near", "Sort by distance from this node; _agent: from the agent.", default=""),
     NODE_META,
+    PEER,
     Flag("service", "Only nodes that run this service.", default=""),
 )
 def nodes(call: Invocation) -> None:
@@ -45,6 +47,7 @@ def nodes(call: Invocation) -> None:
         "near": call["near"] or None,
         "filter": call["filter"] or None,
         "node-meta": _node_meta(call),
+        "peer": call["peer"] or None,
     }
     if call["service"]:
         path = key_path("/v1/catalog/service", call["service"])
@@ -79,6 +82,7 @@ def _pairs_text(pairs: dict[str, str] | None) -> str:
     "catalog services [options]",
     Flag("node", "Only services of this node (name or id).", default=""),
     NODE_META,
+    PEER,
     switch("tags", "Show each service's tags."),
 )
 def services(call: Invocation) -> None:
@@ -87,7 +91,7 @@ def services(call: Invocation) -> None:
     if call["node"]:
         tags_by_name = _services_of_node(call)
     else:
-        parameters = {"node-meta": _node_meta(call)}
+        parameters = {"node-meta": _node_meta(call), "peer": call["peer"] or None}
         tags_by_name = _get(call, "services", "/v1/catalog/services", parameters)
     if not tags_by_name:
         warn("No services match the given query - try expanding your search.")
@@ -100,7 +104,8 @@ def services(call: Invocation) -> None:
 
 
 def _services_of_node(call: Invocation) -> dict[str, list[str]]:
-    found = _get(call, "services for node", key_path("/v1/catalog/node", call["node"]), {})
+    path = key_path("/v1/catalog/node", call["node"])
+    found = _get(call, "services for node", path, {"peer": call["peer"] or None})
     tags: dict[str, list[str]] = {}
     for service in ((found or {}).get("Services") or {}).values():
         tags.setdefault(service["Service"], []).extend(service["Tags"] or [])

@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 from registry.cli.command import (
+    PARTITION_FLAG,
     CommandError,
     Invocation,
     UsageError,
@@ -28,16 +29,22 @@ STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 @command(
     "members [options]",
     switch("detailed", "Show all tags."),
+    Flag("filter", "Only members that match this filter expression.", default=""),
     Flag("segment", "Accepted for compatibility.", default=ALL_SEGMENTS),
     Flag("status", "Only members whose status matches this regular expression.", default=".*"),
     switch("wan", "List the servers of all datacenters (the WAN pool)."),
+    PARTITION_FLAG,
     http="client",
 )
 def members(call: Invocation) -> int:
     """Lists the members of the cluster that an agent knows."""
     validate_pattern(call["status"], "status")
     segment = call["segment"]
-    parameters = {"wan": "1" if call["wan"] else None, "segment": segment}
+    parameters = {
+        "wan": "1" if call["wan"] else None,
+        "segment": segment,
+        "filter": call["filter"] or None,
+    }
     with fails_as("Error retrieving members"):
         found = call.client.get("/v1/agent/members", parameters).json() or []
     shown = [each for each in found if re.search(call["status"], STATUS_NAMES[each["Status"]])]
@@ -91,6 +98,7 @@ def info(call: Invocation) -> None:
 @command(
     "join [options] address ...",
     switch("wan", "Join the servers of all datacenters (the WAN pool)."),
+    PARTITION_FLAG,
     http="client",
 )
 def join(call: Invocation) -> None:
@@ -128,6 +136,7 @@ def leave(call: Invocation) -> int:
     "force-leave [options] name",
     switch("prune", "Remove it from the list at once."),
     switch("wan", "The member is a server of any datacenter, named node.datacenter. Ask a server."),
+    PARTITION_FLAG,
     http="client",
 )
 def force_leave(call: Invocation) -> None:

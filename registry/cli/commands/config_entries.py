@@ -22,6 +22,7 @@ NO_CLIENT = f"Error connect to {PROGRAM} agent"
 
 KIND_FLAG = Flag("kind", "Kind of the entry.", default="")
 NAME_FLAG = Flag("name", "Name of the entry.", default="")
+MODIFY_INDEX_FLAG = Flag("modify-index", "ModifyIndex that the entry must have.", unsigned, 0)
 
 
 def _required_flags(call: Invocation, *flags: str) -> list[str]:
@@ -52,12 +53,19 @@ def read(call: Invocation) -> None:
     print(encode(entry, indent=4))
 
 
-@command("config list [options] -kind <config kind>", KIND_FLAG, no_client=NO_CLIENT)
+@command(
+    "config list [options] -kind <config kind>",
+    KIND_FLAG,
+    Flag("filter", "Only entries that match this filter expression.", default=""),
+    no_client=NO_CLIENT,
+)
 def list_(call: Invocation) -> None:
     """Lists the names of all configuration entries of a kind."""
     [kind] = _required_flags(call, "kind")
     with fails_as(f'Error listing config entries for kind "{kind}"'):
-        entries = call.client.get(key_path("/v1/config", kind)).json()
+        entries = call.client.get(
+            key_path("/v1/config", kind), {"filter": call["filter"] or None}
+        ).json()
     for entry in entries:
         print(entry["Name"])
 
@@ -66,20 +74,39 @@ def list_(call: Invocation) -> None:
     "config delete [options] -kind <config kind> -name <config name>",
     KIND_FLAG,
     NAME_FLAG,
+    Flag("filename", "Take kind and name from this file.", default="", metavar="path"),
+    switch("cas", "Check-and-set: delete only if -modify-index matches."),
+    MODIFY_INDEX_FLAG,
     no_client=NO_CLIENT,
 )
 def delete(call: Invocation) -> None:
     """Deletes a configuration entry."""
-    kind, name = _required_flags(call, "kind", "name")
+    kind, name = _entry_to_delete(call)
+    if call["cas"] != bool(call["modify-index"]):
+        raise CommandError("Must specify both -cas and a -modify-index above 0, or neither")
+    parameters = {"cas": call["modify-index"] or None}
     with fails_as(f"Error deleting config entry {kind}/{name}"):
-        call.client.delete(key_path("/v1/config", kind, name))
+        if call.client.delete(key_path("/v1/config", kind, name), parameters).json() is False:
+            raise CommandError(f"Config entry not deleted: {kind}/{name}")
     print(f"Config entry deleted: {kind}/{name}")
+
+
+def _entry_to_delete(call: Invocation) -> list[str]:
+    """Return its kind and name."""
+    if not call["filename"]:
+        return _required_flags(call, "kind", "name")
+    if call["kind"] or call["name"]:
+        raise CommandError("Cannot specify -filename with -kind or -name")
+    entry = _entry(call["filename"])
+    if not all(found := [_field(entry, "kind"), _field(entry, "name")]):
+        raise CommandError(f"The entry in {call['filename']} needs a Kind and a Name")
+    return found
 
 
 @command(
     "config write [options] FILE",
     switch("cas", "Check-and-set: write only if -modify-index matches."),
-    Flag("modify-index", "ModifyIndex that the entry must have.", unsigned, 0),
+    MODIFY_INDEX_FLAG,
     no_client=NO_CLIENT,
 )
 def write(call: Invocation) -> None:

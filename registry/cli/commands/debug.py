@@ -2,7 +2,8 @@
 
     NAME/index.json        the options, and the time
     NAME/host.json         the machine          NAME/agent.json   the agent itself
-    NAME/cluster.json      the members          NAME/consul.log   its log, at level DEBUG
+    NAME/members.json      LAN and WAN members  NAME/consul.log   its log, at level DEBUG
+    NAME/cluster.json      the WAN members
     NAME/<unix time>/metrics.json               once for each interval
 
 If the agent does not provide a part, the rest is saved and the command fails. Stored values are
@@ -25,13 +26,14 @@ from registry.errors import RegistryError
 from registry.goflags import Flag, switch
 from registry.private_files import open_private
 
-#: What can be captured -> the endpoint to read once, or "" if it is sampled or followed.
-TARGETS = {
-    "agent": "/v1/agent/self",
-    "cluster": "/v1/agent/members?wan",
-    "host": "/v1/agent/host",
-    "logs": "",
-    "metrics": "",
+#: What can be captured -> the endpoints to read once, or none if it is sampled or followed.
+TARGETS: dict[str, tuple[str, ...]] = {
+    "agent": ("/v1/agent/self",),
+    "cluster": ("/v1/agent/members?wan",),
+    "host": ("/v1/agent/host",),
+    "logs": (),
+    "members": ("/v1/agent/members", "/v1/agent/members?wan"),
+    "metrics": (),
 }
 #: Accepted for compatibility with Consul: this agent has no profiles.
 WITHOUT_EFFECT = ("pprof",)
@@ -51,6 +53,7 @@ DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
     duration_flag("duration", "How long to collect; default 2m.", default_s=120),
     duration_flag("interval", "Time between two samples of metrics; default 30s.", default_s=30),
     Flag("output", "Path of the result, without .tar.gz.", default="", metavar="path"),
+    duration_flag("since", "Do not wait: collect the present state. The agent keeps no past."),
     http="client",
 )
 def debug(call: Invocation) -> None:
@@ -79,6 +82,9 @@ def debug(call: Invocation) -> None:
         reason = f"error querying target agent: {problem}. verify connectivity and agent address"
         raise _invalid(reason) from problem
     wanted = _targets(call["capture"])
+    if call["since"]:
+        warn("The agent keeps no earlier log or metrics: -since collects only the present state.")
+        wanted, length_s, length = [each for each in wanted if each != "logs"], 0, "0s"
     if root.exists():
         raise _invalid(f"output directory already exists: {root}")
     say_outline("Starting debugger and capturing static information...")
@@ -143,8 +149,8 @@ class _Capture:
             log.touch()
             threading.Thread(target=self._follow_log, args=(log,), daemon=True).start()
         for target in wanted:
-            if path := TARGETS[target]:
-                self._ask(path, self._root / f"{target}.json")
+            if paths := TARGETS[target]:
+                self._ask(self._root / f"{target}.json", *paths)
         try:
             if "metrics" in wanted:
                 self._sample_metrics(length_s, interval_s)
@@ -160,15 +166,19 @@ class _Capture:
         while True:
             place = self._root / str(int(time.time()))
             place.mkdir(exist_ok=True)
-            self._ask("/v1/agent/metrics", place / "metrics.json")
+            self._ask(place / "metrics.json", "/v1/agent/metrics")
             left = end - time.monotonic()
             if left <= 0:
                 return
             time.sleep(min(left, interval_s))
 
-    def _ask(self, path: str, file: Path) -> None:
+    def _ask(self, file: Path, path: str, *more: str) -> None:
+        """Save a response. The lists of further paths are appended to it."""
         try:
-            _write(file, self._client.get(path, timeout=30).json())
+            data = self._client.get(path, timeout=30).json()
+            for each in more:
+                data += self._client.get(each, timeout=30).json() or []
+            _write(file, data)
         except RegistryError as error:
             self._fail(file, error)
 

@@ -18,12 +18,19 @@ _CHANGES = {
     "remove": ("DELETE", "Removing gossip encryption key..."),
 }
 
+#: Flag -> the field of the response, and what it holds.
+_LISTS = {
+    "list": ("Keys", "encryption keys"),
+    "list-primary": ("PrimaryKeys", "primary encryption keys"),
+}
+
 
 @command(
     "keyring [options]",
     Flag("install", "Add a key; it is not used before -use.", default="", metavar="key"),
     switch("list", "List the keys and how many nodes have them."),
-    switch("local-only", "Ask only this agent, with -list."),
+    switch("list-primary", "List the keys and how many nodes encrypt with them."),
+    switch("local-only", "Ask only this datacenter, with -list or -list-primary."),
     Flag("relay-factor", "Nodes to relay answers through, 0 to 5.", integer, 0),
     Flag("remove", "Drop a key that is not in use.", default="", metavar="key"),
     Flag("use", "Encrypt with this installed key.", default="", metavar="key"),
@@ -33,7 +40,7 @@ def keyring(call: Invocation) -> None:
     """Manages the keys that gossip is encrypted with, on all nodes at once. To change the key:
     install the new one, use it, remove the old one; check with -list after each step.
     """
-    actions = [flag for flag in (*_CHANGES, "list") if call[flag]]
+    actions = [flag for flag in (*_CHANGES, *_LISTS) if call[flag]]
     if not actions:
         raise UsageError("")
     if len(actions) > 1:
@@ -43,29 +50,29 @@ def keyring(call: Invocation) -> None:
         raise CommandError(
             f"Error parsing relay factor: Relay factor must be in range: [0, {RELAY_FACTOR_MAX}]"
         )
-    if call["local-only"] and action != "list":
+    if call["local-only"] and action not in _LISTS:
         raise CommandError(
             "Error validating local-only: local-only can only be set for list requests"
         )
     parameters = {"relay-factor": call["relay-factor"] or None}
     with fails_as("error"):
-        if action == "list":
-            _list(call, parameters)
+        if action in _LISTS:
+            _list(call, parameters, *_LISTS[action])
         else:
             method, about = _CHANGES[action]
             say_outline(about)
             call.client.request(method, PATH, parameters, json_body={"Key": call[action]})
 
 
-def _list(call: Invocation, parameters: dict[str, Any]) -> None:
-    say_outline("Gathering installed encryption keys...")
+def _list(call: Invocation, parameters: dict[str, Any], field: str, what: str) -> None:
+    say_outline(f"Gathering installed {what}...")
     parameters["local-only"] = "true" if call["local-only"] else None
     for pool in call.client.get(PATH, parameters).json():
         print()
         print(f"{_pool_name(pool)}:")
         for node, message in sorted((pool["Messages"] or {}).items()):
             print(f"\t{node}: {message}")
-        for key, nodes in sorted(pool["Keys"].items()):
+        for key, nodes in sorted(pool[field].items()):
             print(f"  {key} [{nodes}/{pool['NumNodes']}]")
 
 

@@ -147,6 +147,7 @@ def put(call: Invocation) -> None:
 
     $ registry kv put app/port 8080
     $ registry kv put app/logo @logo.png
+    $ registry kv put -cas -modify-index=0 app/created-once yes
     """
     if not call.arguments:
         raise CommandError(MISSING_KEY)
@@ -162,7 +163,7 @@ def put(call: Invocation) -> None:
             raise CommandError(f"Error! Cannot base 64 decode data: {problem}")
     if (call["acquire"] or call["release"]) and not call["session"]:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
-    if call["cas"] and not call["modify-index"]:
+    if call["cas"] and "modify-index" not in call.flags.given:
         raise CommandError("Must specify -modify-index with -cas!")
     if call["modify-index"] and not call["cas"]:
         raise CommandError("Cannot specify -modify-index without -cas!")

@@ -19,6 +19,7 @@ from registry.cli.output import drop_output, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
 from registry.errors import RemoteProtocolError
+from registry.goflags import Flag
 
 #: The default limits of a transaction. If an agent has lower limits, it refuses the transaction,
 #: and the keys are written one by one.
@@ -50,7 +51,7 @@ class _Write(NamedTuple):
     body: bytes
 
 
-@command("kv import [options] DATA")
+@command("kv import [options] DATA", Flag("prefix", "Write the keys below this path.", default=""))
 def import_(call: Invocation) -> None:
     """Imports the output of `kv export`. DATA is the JSON itself, @FILE, or - for standard input.
 
@@ -64,6 +65,8 @@ def import_(call: Invocation) -> None:
     if not call.arguments[0]:
         raise CommandError("Error! Empty DATA argument")
     entries = [_validated(raw) for raw in _parse(read_data(call.arguments[0]))]
+    if prefix := call["prefix"].strip("/"):
+        entries = [each._replace(key=f"{prefix}/{each.key.lstrip('/')}") for each in entries]
     for entry in entries:
         if entry.secret and not entry.value:
             warn(f"Warning! Skipped a secret that was exported without its value: {entry.key}")

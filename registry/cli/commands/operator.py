@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from registry.cli.command import CommandError, Invocation, command, duration, fails_as
 from registry.cli.output import table
 from registry.errors import RegistryError
-from registry.goflags import Flag, boolean, unsigned
+from registry.goflags import Flag, boolean, switch, unsigned
 
 if TYPE_CHECKING:
     from registry.client import Response
@@ -21,7 +23,11 @@ LOG_PATH = "/v1/operator/log"
 STOP_PATH = "/v1/operator/ok-to-stop"
 
 
-@command("operator raft list-peers [options]", no_client=NO_CLIENT)
+@command(
+    "operator raft list-peers [options]",
+    switch("detailed", "Show how far each server's log is; needs a leader."),
+    no_client=NO_CLIENT,
+)
 def list_peers(call: Invocation) -> None:
     """Lists the servers in the Raft configuration, with the leader and the voters. If a log engine
     replaces Raft, its state follows on standard error: on a terminal, or if the engine fails.
@@ -34,9 +40,24 @@ def list_peers(call: Invocation) -> None:
         voter = "true" if server["Voter"] else "false"
         version = server["ProtocolVersion"] or "<=1"
         rows.append([server["Node"], server["ID"], server["Address"], state, voter, version])
+    if call["detailed"]:
+        progress = _autopilot_state(call)
+        rows[0] += ["Commit Index", "Trails Leader By"]
+        for row, server in zip(rows[1:], found["Servers"], strict=True):
+            row += _progress_cells(progress, server["ID"])
     print(table(rows), flush=True)
     with suppress(RegistryError):  # older agents lack the endpoint
         _describe_engine(call.client.get(LOG_PATH).json())
+
+
+def _progress_cells(state: Any, server_id: str) -> list[str]:
+    server, leader = (state["Servers"].get(each) for each in (server_id, state["Leader"]))
+    if server is None:
+        return ["-", "-"]
+    if leader is None or leader is server:
+        return [str(server["LastIndex"]), "-"]
+    behind = max(0, leader["LastIndex"] - server["LastIndex"])
+    return [str(server["LastIndex"]), f"{behind} commit{'' if behind == 1 else 's'}"]
 
 
 def _describe_engine(log: Any) -> None:
@@ -189,6 +210,46 @@ _SETTING_FLAGS = (
 )
 #: Flag -> setting: "min-quorum" -> "MinQuorum".
 _SETTINGS = {flag.name: flag.name.title().replace("-", "") for flag in _SETTING_FLAGS}
+
+
+@command(
+    "operator autopilot state [options]",
+    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    no_client=NO_CLIENT,
+)
+def autopilot_state(call: Invocation) -> None:
+    """Shows the health and the role of each server, and how many servers may fail."""
+    if call["format"] not in ("pretty", "json"):
+        raise CommandError(f"Unknown format: {call['format']}")
+    state = _autopilot_state(call)
+    if call["format"] == "json":
+        print(json.dumps(state, indent=4))
+        return
+    _print_fields(state, ("Healthy", "Failure Tolerance", "Optimistic Failure Tolerance", "Leader"))
+    print("Voters:", *state["Voters"], sep="\n   ")
+    print("Servers:")
+    for server_id, server in sorted(state["Servers"].items()):
+        print(f"   {server_id}")
+        _print_fields(server, _SERVER_TITLES, indent=6, width=17)
+
+
+_SERVER_TITLES = (
+    *("Name", "Address", "Version", "Status", "Node Type", "Node Status", "Healthy"),
+    *("Last Contact", "Last Term", "Last Index"),
+)
+
+
+def _print_fields(data: Any, titles: Sequence[str], indent: int = 0, width: int = 30) -> None:
+    """Print a line for each title. Without its spaces, a title is the name of its field."""
+    for title in titles:
+        value = data[title.replace(" ", "")]
+        text = json.dumps(value) if isinstance(value, bool) else value
+        print(f"{'':{indent}}{title + ':':{width}}{text}")
+
+
+def _autopilot_state(call: Invocation) -> Any:
+    with fails_as("Error querying Autopilot state"):
+        return call.client.get("/v1/operator/autopilot/state").json()
 
 
 @command("operator autopilot get-config [options]", no_client=NO_CLIENT)

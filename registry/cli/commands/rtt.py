@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
+from registry.cli.command import (
+    PARTITION_FLAG,
+    CommandError,
+    Invocation,
+    UsageError,
+    command,
+    fails_as,
+)
 from registry.goflags import switch
 
 _NOT_FOUND = 'Could not find a coordinate for node "{}"'
@@ -13,6 +20,7 @@ _NOT_FOUND = 'Could not find a coordinate for node "{}"'
 @command(
     "rtt [options] node1 [node2]",
     switch("wan", "Between servers of different datacenters."),
+    PARTITION_FLAG,
     http="client",
 )
 def rtt(call: Invocation) -> None:

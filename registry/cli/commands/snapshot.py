@@ -19,12 +19,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from registry.cli.command import Invocation, command, fails_as, file_fails_as
-from registry.cli.output import table
+from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
 from registry.errors import Corrupt
+from registry.goflags import Flag
 from registry.private_files import open_private
 
-_PIECE_BYTES = 1 << 20
+PIECE_BYTES = 1 << 20
 
 #: How often a restore reports its progress. Most restores finish before the first report.
 PROGRESS_INTERVAL_S = 5.0
@@ -34,16 +34,28 @@ _GZIP_HEAD_BYTES = 10
 
 _HASHED = ("meta.json", "state.bin")
 
-_CANNOT_OPEN = "Error opening snapshot file"
+CANNOT_OPEN = "Error opening snapshot file"
+
+#: What -append-filename can add, in the order in which it does.
+_NAME_PARTS = ("version", "dc", "node", "status")
 
 
-@command("snapshot save [options] FILE")
+@command(
+    "snapshot save [options] FILE",
+    Flag(
+        "append-filename",
+        f"Add the agent's {','.join(_NAME_PARTS)}, or some of them, to the name.",
+        default="",
+    ),
+)
 def save(call: Invocation) -> None:
     """Saves the whole replicated state to a file: keys, catalog, sessions, queries and more.
 
     $ registry snapshot save backup.snap
     """
     path = Path(call.only_argument("FILE"))
+    if call["append-filename"]:
+        path = path.with_stem("-".join((path.stem, *_name_parts(call))))
     partial = path.with_name(f"{path.name}.unverified")  # so that FILE is never partial
     try:
         with file_fails_as("Error writing unverified snapshot file", str(path)):
@@ -54,6 +66,21 @@ def save(call: Invocation) -> None:
     finally:
         partial.unlink(missing_ok=True)
     print(f"Saved and verified snapshot to index {meta['Index']}")
+
+
+def _name_parts(call: Invocation) -> list[str]:
+    wanted = {part.strip() for part in call["append-filename"].split(",")}
+    if not wanted <= {*_NAME_PARTS}:
+        raise CommandError(f"Error! -append-filename takes only {', '.join(_NAME_PARTS)}")
+    facts = call.agent_facts()
+    config, is_leader = facts["Config"], facts["Stats"]["consul"].get("leader") == "true"
+    values = {
+        "version": config["Version"],
+        "dc": call["datacenter"] or config["Datacenter"],
+        "node": config["NodeName"],
+        "status": "leader" if is_leader else "follower",
+    }
+    return [values[part].replace("/", "_") for part in _NAME_PARTS if part in wanted]
 
 
 def _download(call: Invocation, partial: Path) -> None:
@@ -72,7 +99,7 @@ def restore(call: Invocation) -> None:
     """
     path = call.only_argument("FILE")
     with (
-        file_fails_as(_CANNOT_OPEN, path),
+        file_fails_as(CANNOT_OPEN, path),
         fails_as("Error restoring snapshot"),
         open(path, "rb") as file,
         _progress(file),
@@ -107,16 +134,6 @@ def progress_text(sent_bytes: int, size_bytes: int, seconds: float) -> str:
 
 def say_progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
-
-
-@command("snapshot inspect [options] FILE", http="")
-def inspect(call: Invocation) -> None:
-    """Verifies a snapshot file and shows its metadata."""
-    path = call.only_argument("FILE")
-    with file_fails_as(_CANNOT_OPEN, path), fails_as("Error verifying snapshot"):
-        meta = verify(Path(path))
-    names = ("ID", "Size", "Index", "Term", "Version")
-    print(table([[name, str(meta[name])] for name in names], gap=6))
 
 
 def verify(path: Path) -> dict[str, Any]:
@@ -160,7 +177,7 @@ def _read(archive: tarfile.TarFile) -> tuple[dict[str, str], dict[str, str]]:
         if content is None:
             raise Corrupt(f'unexpected file "{entry.name}" in snapshot')
         whole, text = hashlib.sha256(), b""
-        while piece := content.read(_PIECE_BYTES):
+        while piece := content.read(PIECE_BYTES):
             whole.update(piece)
             if entry.name != "state.bin":
                 text += piece

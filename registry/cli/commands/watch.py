@@ -32,7 +32,7 @@ _AGENTS_OWN = ("connect_", "agent_")
 _TYPES = [kind for kind in WATCH_TYPES if not kind.startswith(_AGENTS_OWN)]
 
 #: The flags that select what is watched.
-_FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "stale")
+_FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "filter", "stale")
 
 
 @command(
@@ -45,6 +45,7 @@ _FIELDS = ("key", "prefix", "service", "state", "name", "passingonly", "tag", "s
     Flag("passingonly", "true: only passing instances, for type service.", default=""),
     Flag("state", "State, for type checks; default any.", default=""),
     Flag("name", "Event name, for type event.", default=""),
+    Flag("filter", "Filter expression, for types services, nodes, service and checks.", default=""),
     switch("stream", "Follow the topics that -topic names."),
     Flag(
         "topic",

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import Annotated, Any, TypedDict
 
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
 from registry.http.bodies import json_body, read_json
 from registry.http.errors import accepted
 from registry.http.operations import Refusal, argument, indexed, one_of, rejections, valid_text
-from registry.http.params import CAS, KNOWN_DATACENTER, READ, WRITTEN
+from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import answer, ask, read_response
 from registry.http.targets import denial_first, write
 from registry.state.mesh import entries
@@ -56,7 +56,7 @@ async def put(request: ApiRequest) -> bool:
     return bool(await write(request, command))
 
 
-@routes.get("/v1/config/", _KIND, *READ, indexed(list[EntryObject]), _UNREADABLE_KIND)
+@routes.get("/v1/config/", _KIND, *READ, FILTER, indexed(list[EntryObject]), _UNREADABLE_KIND)
 @routes.get(
     "/v1/config/",
     *_ENTRY,
@@ -72,7 +72,10 @@ async def get(request: ApiRequest) -> ApiResponse:
     if (kind or slash) and kind not in entries.ENTRY_KINDS:
         raise _UNREADABLE_KIND.error(kind)
     if not slash:
-        return await answer(request, entries.ListConfigEntries(kind=kind), entries.entry_view)
+        fields: Any = Annotated[Any, kind] if kind else EntryObject
+        return await answer(
+            request, entries.ListConfigEntries(kind=kind), entries.entry_view, fields
+        )
     query = entries.GetConfigEntry(kind=kind, name=name)
     meta = await ask(request, query)
     if meta.value is None:

@@ -19,7 +19,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
-from typing import TYPE_CHECKING, Annotated, Any, get_args, get_origin, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -73,7 +73,12 @@ _UNSELECTABLE = {"CreateIndex", "ModifyIndex", "ContentHash", "Ports", "ServiceP
 
 @cache
 def selectors_of(kind: type) -> Selectors:
-    """Return the fields that an expression can select in items of a type."""
+    """Return the fields that an expression can select in items of a type.
+
+    `Annotated[Any, NAME]` stands for the mesh settings with this name.
+    """
+    if get_origin(kind) is Annotated:
+        return cast("Selectors", _field_of(kind))
     hints = get_type_hints(kind, include_extras=True)
     names = getattr(kind, "__struct_encode_fields__", hints)
     return _selectable(zip(names, map(_field_of, hints.values()), strict=True))
@@ -100,7 +105,8 @@ def _field_of(hint: Any) -> FilterField | None:
 def _setting_of(kind: str) -> FilterField | None:
     """Return the type of a mesh setting."""
     if kind not in SETTINGS:
-        return {"text": str, "int": int, "bool": bool}.get(kind)
+        texts = dict.fromkeys(("text", "lower", "upper", "protocol"), str)
+        return {**texts, "int": int, "uint": int, "bool": bool}.get(kind)
     return _selectable(
         (each.name, each.as_type(_setting_of, _list_of, _map_of)) for each in SETTINGS[kind]
     )

@@ -70,11 +70,6 @@ def test_put_flags(registry: RunCommand, flags: str) -> None:
             id="put-cas",
         ),
         pytest.param(
-            ["put", "-cas", "-modify-index=0", "k/a"],
-            "Must specify -modify-index with -cas!",
-            id="put-cas-zero",
-        ),
-        pytest.param(
             ["put", "-cas", "-modify-index=9", "/a"],
             "Error! Did not write to /a: Invalid key.",
             id="put-cas-slash",

@@ -55,13 +55,17 @@ def test_save_and_restore(registry: RunCommand, agent: AgentProcess, tmp_path: P
     assert agent.client.kv_get("snap/a") == b"before"
 
 
-def test_inspect(cli: RunCommand, tmp_path: Path) -> None:
+def test_inspect_a_snapshot_of_another_program(cli: RunCommand, tmp_path: Path) -> None:
     snapshot(tmp_path / "a.snap")
-    assert cli("snapshot", "inspect", "a.snap") == (
+    status, out, err = cli("snapshot", "inspect", "a.snap")
+    assert (status, out) == (
         0,
         "ID           2-7-1\nSize         5\nIndex        7\nTerm         2\nVersion      1\n",
-        "",
     )
+    assert "this program cannot restore it" in err
+    for words in (["inspect", "-kvdetails"], ["inspect", "-format=json"], ["decode"]):
+        status, _, err = cli("snapshot", *words, "a.snap")
+        assert (status, err.startswith("Error reading the state")) == (1, True)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,129 @@
+"""`snapshot inspect` and `decode`: show what a snapshot file holds, without an agent."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
+from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
+from registry.cli.output import table, warn
+from registry.errors import Corrupt
+from registry.goflags import Flag, switch, unsigned
+
+if TYPE_CHECKING:
+    from registry.http.shapes.snapshot_records import SnapshotRow
+
+_UNREADABLE = "Error reading the state in the snapshot"
+
+
+@command(
+    "snapshot inspect [options] FILE",
+    Flag("format", "pretty or json; default pretty.", default="pretty"),
+    Flag("kvdepth", "Parts of a name that group keys, with -kvdetails; default 2.", unsigned, 2),
+    switch("kvdetails", "Also show the space that keys take, by prefix."),
+    Flag("kvfilter", "Only keys with this prefix, with -kvdetails.", default=""),
+    http="",
+)
+def inspect(call: Invocation) -> None:
+    """Verifies a snapshot file, and shows its metadata and the space that each type takes."""
+    path, is_json = call.only_argument("FILE"), call["format"].lower() == "json"
+    if not is_json and call["format"] != "pretty":
+        raise CommandError(f"Unknown format: {call['format']}")
+    # As in Consul, the two flags that refine the details also ask for them.
+    has_keys = call["kvdetails"] or not call.flags.given.isdisjoint(("kvdepth", "kvfilter"))
+    meta = _verified(path)
+    meta = {name: meta[name] for name in ("ID", "Size", "Index", "Term", "Version")}
+    if not is_json:
+        print(table([[name, str(value)] for name, value in meta.items()], gap=6), flush=True)
+    try:
+        types, keys = _measure(call, path, has_keys=has_keys)
+    except Corrupt as error:
+        if is_json or has_keys:
+            raise CommandError(f"{_UNREADABLE}: {error}") from error
+        warn(f"Warning! The file is intact, but this program cannot restore it: {error}")
+        return
+    if is_json:
+        totals = {"TotalSize": types.sizes.total(), "TotalSizeKV": keys.sizes.total()}
+        report = {"Meta": meta, "Stats": types.rows(), "StatsKV": keys.rows() or None, **totals}
+        print(json.dumps(report, indent=3))
+        return
+    print(f"\n{types.text('Type')}")
+    if has_keys:
+        print(f"\n{keys.text('Key Name')}")
+
+
+@command("snapshot decode [options] FILE", http="")
+def decode(call: Invocation) -> None:
+    """Prints the content of a snapshot file, one JSON object with Type and Data per line. This
+    includes the secrets of tokens, but not secret values, which are encrypted.
+    """
+    from registry.http.shapes.snapshot_records import INTERNAL
+
+    path = call.only_argument("FILE")
+    _print_record("SnapshotHeader", _verified(path))
+    with fails_as(_UNREADABLE):
+        for row in _rows(path):
+            if row.type != INTERNAL:
+                _print_record(row.type, row.shown())
+
+
+def _print_record(kind: str, data: Any) -> None:
+    print(json.dumps({"Data": data, "Type": kind}, separators=(",", ":")))
+
+
+def _verified(path: str) -> dict[str, Any]:
+    with file_fails_as(CANNOT_OPEN, path), fails_as("Error verifying snapshot"):
+        return verify(Path(path))
+
+
+def _rows(path: str) -> Iterator[SnapshotRow]:
+    from registry.http.shapes.snapshot_records import read_rows  # late: it loads the whole state
+
+    with tarfile.open(path, mode="r|gz") as archive:
+        for entry in archive:
+            if entry.name == "state.bin" and (content := archive.extractfile(entry)):
+                yield from read_rows(iter(partial(content.read, PIECE_BYTES), b""))
+
+
+class _Usage:
+    """The number and the size of rows, by name."""
+
+    def __init__(self) -> None:
+        self.counts, self.sizes = Counter[str](), Counter[str]()
+
+    def add(self, name: str, size_bytes: int) -> None:
+        self.counts[name] += 1
+        self.sizes[name] += size_bytes
+
+    def rows(self) -> list[dict[str, Any]]:
+        """The largest first."""
+        sizes = self.sizes.most_common()
+        return [{"Name": name, "Sum": size, "Count": self.counts[name]} for name, size in sizes]
+
+    def text(self, title: str) -> str:
+        rows = [[row["Name"], str(row["Count"]), _size_text(row["Sum"])] for row in self.rows()]
+        rule, total = ["----"] * 3, ["Total", "", _size_text(self.sizes.total())]
+        return table([[title, "Count", "Size"], rule, *rows, rule, total], gap=6)
+
+
+def _measure(call: Invocation, path: str, *, has_keys: bool) -> tuple[_Usage, _Usage]:
+    """Return the usage by type, and by prefix of keys."""
+    types, keys = _Usage(), _Usage()
+    for row in _rows(path):
+        types.add(row.type, row.size_bytes)
+        if has_keys and row.type == "KVS" and row.name.startswith(call["kvfilter"]):
+            keys.add("/".join(row.name.split("/")[: call["kvdepth"] or None]), row.size_bytes)
+    return types, keys
+
+
+def _size_text(size_bytes: int) -> str:
+    for unit, shift in (("GB", 30), ("MB", 20), ("KB", 10)):
+        if size_bytes >> shift:
+            return f"{size_bytes / (1 << shift):.1f}".removesuffix(".0") + unit
+    return f"{size_bytes}B"

@@ -1,0 +1,107 @@
+"""The rows of a snapshot's `state.bin`, under Consul's names of types.
+
+`registry snapshot inspect` and `decode` read them without an agent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from registry.errors import Corrupt
+from registry.http.shapes.catalog_views import show_record
+from registry.state import kv
+from registry.state.backup.dump import read_dump
+from registry.state.machine import KEEPERS
+from registry.state.tables import Table
+from registry.storage.keys import SEPARATOR, STATE
+from registry.values.catalog import Check, Node, Service
+
+#: The type of all other tables: indexes and bookkeeping. Their content is not shown.
+INTERNAL: Final = "Internal"
+
+_TYPES: Final = {
+    b"kv": "KVS",
+    b"catalog.nodes": "Register",
+    b"catalog.services": "Register",
+    b"catalog.checks": "Register",
+    b"sessions": "Session",
+    b"coordinates": "CoordinateBatchUpdate",
+    b"queries": "PreparedQuery",
+    b"config-entries": "ConfigEntry",
+    b"operator": "Autopilot",
+    b"acl-tokens": "ACLToken",
+    b"acl-policies": "ACLPolicy",
+    b"acl-roles": "ACLRole",
+    b"acl-methods": "ACLAuthMethod",
+    b"acl-bindings": "ACLBindingRule",
+}
+
+_DECODERS: Final[dict[bytes, Callable[[bytes], Any]]] = {
+    table.prefix: table.decode
+    for module in KEEPERS
+    for table in vars(module).values()
+    if isinstance(table, Table)
+}
+
+
+class SnapshotRow(NamedTuple):
+    type: str
+    table: bytes
+    key: bytes
+    value: bytes
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self.table) + len(self.key) + len(self.value)
+
+    @property
+    def name(self) -> str:
+        """The name of a key."""
+        return self.key.decode("utf-8", "backslashreplace")
+
+    def shown(self) -> Any:
+        """Return the row as JSON data. Not for `INTERNAL` rows. Raises `Corrupt`."""
+        try:
+            if self.table == kv.ENTRIES:
+                return {"Key": self.name, **_entry(kv.decode_entry(self.value))}
+            return _record(_DECODERS[self.table](self.value))
+        except msgspec.MsgspecError as error:
+            raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
+
+
+def read_rows(chunks: Iterable[bytes]) -> Iterator[SnapshotRow]:
+    """Yield all rows. Raises `Corrupt`."""
+    for key, value in read_dump(chunks):
+        table, _, rest = key.partition(SEPARATOR)
+        kind = _TYPES.get(table.removeprefix(STATE), INTERNAL)
+        yield SnapshotRow(kind, table + SEPARATOR, rest, value)
+
+
+def _entry(entry: kv.KvEntry) -> Any:
+    if isinstance(entry.value, kv.SecretValue):
+        return _plain(entry) | {"Value": None, "Secret": True}
+    return _plain(entry)
+
+
+def _record(record: Any) -> Any:
+    if isinstance(record, Node):
+        return show_record(record)
+    if isinstance(record, Service | Check):
+        return {"Node": record.node, type(record).__name__: show_record(record)}
+    return _plain(record)
+
+
+def _plain(value: Any) -> Any:
+    """Convert a stored value to JSON data, with the names of fields in CamelCase."""
+    if isinstance(value, msgspec.Struct):
+        return {_camel(name): _plain(getattr(value, name)) for name in value.__struct_fields__}
+    if isinstance(value, list | tuple):
+        return list(map(_plain, value))
+    return msgspec.to_builtins(value)
+
+
+def _camel(name: str) -> str:
+    return "".join(w.upper() if w in ("id", "ttl") else w.title() for w in name.split("_"))
