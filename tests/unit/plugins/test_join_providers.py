@@ -60,7 +60,8 @@ def test_registry_discovery_providers(registry_agent: StartAgent, tmp_path: Path
     member = first.client.get("/v1/agent/self").json()["Member"]
     (tmp_path / "peers").write_text(f"{member['Addr']}:{member['Port']}\n")
     join = f"-retry-join=provider=file path={tmp_path / 'peers'}"
-    registry_agent(arguments=("-dev", f"-plugin-dir={tmp_path}", "-node=second", join))
+    client = (f"-data-dir={tmp_path / 'data'}", "-node=second")  # a server would found a cluster
+    registry_agent(arguments=(*client, f"-plugin-dir={tmp_path}", join))
     wait_until(lambda: len(first.client.get("/v1/agent/members").json()) == 2, "two members")
 
 
