@@ -141,6 +141,24 @@ class Overloaded(Unavailable):
     """A queue is full. The request was refused and had no effect."""
 
 
+class RateLimited(Overloaded):
+    """A server's `request_limits` refused the request. Another server may accept it."""
+
+    def __init__(self) -> None:
+        super().__init__("rate limit exceeded, try again later or against a different server")
+
+
+class LeaderRateLimited(RateLimited):
+    """The same on the leader, for a request that no other server can serve."""
+
+    def __init__(self) -> None:
+        Overloaded.__init__(
+            self,
+            "rate limit exceeded for operation that can only be performed by the leader, "
+            "try again later",
+        )
+
+
 class ServerTooOld(Unavailable):
     """A server of the cluster runs a version that does not support this request."""
 

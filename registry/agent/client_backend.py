@@ -7,7 +7,8 @@ servers get their share.
 A request that was not sent, or that only reads, is retried with the next server. A write whose
 answer was lost raises `OutcomeUnknown` (R-66). If no server answers, requests wait up to the hold
 time and then raise `NoLeader`. A server itself holds requests while its cluster has no leader, so
-its `NoLeader` is not retried.
+its `NoLeader` is not retried. A request that a server's rate limit refuses goes to the next server,
+and is retried with growing pauses for the hold time.
 """
 
 from __future__ import annotations
@@ -23,9 +24,11 @@ from registry.agent.facade import Backend
 from registry.agent.rate_limit import RateLimit
 from registry.errors import (
     ConnectionLost,
+    LeaderRateLimited,
     NoLeader,
     OutcomeUnknown,
     Overloaded,
+    RateLimited,
     Rejected,
     Unreachable,
 )
@@ -57,6 +60,9 @@ REBALANCE_S = (120.0, 180.0)
 
 #: Pause before all servers are tried again after each of them failed. A change in gossip ends it.
 RETRY_S = 0.1
+
+#: Longest pause before a request is sent again that rate limits have refused.
+REFUSED_PAUSE_S_MAX = 1.0
 
 #: Allowance for the network, on top of the hold time.
 _NETWORK_S = 1.0
@@ -168,9 +174,10 @@ class ClientBackend:
         except Overloaded:
             self._count("client.rpc.exceeded")
             raise
-        hold = Hold(self._hold_timeout_s, self._random, self._pool.no_leader)
+        refusal: RateLimited | None = None
+        hold = Hold(self._hold_timeout_s, self._random, lambda: refusal or self._pool.no_leader())
         limit_s = call.takes_s + self._hold_timeout_s + _NETWORK_S
-        failed = 0
+        failed = refusals = 0
         while True:
             changed, server = self._changed, self.servers.current
             if server is None or failed >= len(self.servers):
@@ -184,6 +191,11 @@ class ClientBackend:
                     raise Rejected(KEYS_NEED_KEY)
                 async with asyncio.timeout(limit_s):
                     return await call.send(with_token(FairTarget(connection, self._calls), token))
+            except RateLimited as error:
+                self._count("client.rpc.failed")
+                refusal, refusals = error, refusals + 1
+                await self._back_off(server, error, refusals, hold)
+                continue
             except NoLeader:
                 self._count("client.rpc.failed")
                 # This server may be cut off from the others, so the next request uses another one.
@@ -204,6 +216,16 @@ class ClientBackend:
                     raise NoLeader from problem  # the timeout covered the whole hold time
             self._failed(server)
             failed += 1
+
+    async def _back_off(self, server: str, refusal: RateLimited, refusals: int, hold: Hold) -> None:
+        """Change to the next server if that can help. Pause if not, or after all have refused."""
+        rounds, rest = refusals, 0
+        if not isinstance(refusal, LeaderRateLimited):
+            self.servers.failed(server)
+            rounds, rest = divmod(refusals, len(self.servers) or 1)
+        if not rest:
+            pause_s = min(RETRY_S * 2 ** min(rounds, 8), REFUSED_PAUSE_S_MAX)
+            await hold.spend(asyncio.sleep(pause_s * self._random.uniform(0.5, 1)))
 
     def _failed(self, server: str) -> None:
         self.servers.failed(server)

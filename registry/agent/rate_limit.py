@@ -1,15 +1,24 @@
-"""`limits.rpc_rate`: limits the requests that an agent sends to the servers."""
+"""Rate limits: `limits.rpc_rate` for what an agent sends, `request_limits` for what a server takes.
+
+A server's own duties, consensus and gossip pass neither of them.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from registry.agent.facade import Backend
-from registry.errors import Overloaded
+from registry.config.values import RequestLimitsConfig
+from registry.errors import LeaderRateLimited, Overloaded, RateLimited
+from registry.server.operations import limited_operation
 from registry.server.rpc.calls import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.values.recorder import Recorder
+
+logger = logging.getLogger("registry.server")
 
 T = TypeVar("T")
 
@@ -18,48 +27,94 @@ class RateLimit:
     """Token bucket: `rate` requests per second and `burst` at once; a negative rate means no
     limit."""
 
-    def __init__(self, rate: float, burst: int, clock: Callable[[], float]) -> None:
+    def __init__(self, rate: float, burst: float, clock: Callable[[], float]) -> None:
         self._clock = clock
         self.configure(rate, burst)
 
-    def configure(self, rate: float, burst: int) -> None:
+    def configure(self, rate: float, burst: float) -> None:
         self._rate, self._burst = rate, burst
         self._tokens = float(burst)
         self._counted_at = self._clock()
 
-    def take(self) -> None:
-        """Count one request. Raises `Overloaded` if the limit is exceeded."""
+    def admits(self) -> bool:
+        """Count one request, unless the limit is exceeded."""
         if self._rate < 0:
-            return
+            return True
         now = self._clock()
         self._tokens = min(self._burst, self._tokens + (now - self._counted_at) * self._rate)
         self._counted_at = now
         if self._tokens < 1:
-            raise Overloaded("rpc rate limit exceeded")
+            return False
         self._tokens -= 1
+        return True
+
+    def take(self) -> None:
+        """Count one request. Raises `Overloaded` if the limit is exceeded."""
+        if not self.admits():
+            raise Overloaded("rpc rate limit exceeded")
+
+
+class RequestLimits:
+    """The limits of one server for reads and for writes. A burst may be as large as the rate."""
+
+    def __init__(
+        self, config: RequestLimitsConfig, recorder: Recorder, clock: Callable[[], float]
+    ) -> None:
+        self._recorder, self._clock = recorder, clock
+        self._use(config)
+
+    def configure(self, config: RequestLimitsConfig) -> None:
+        if config != self._config:
+            self._use(config)
+
+    def _use(self, config: RequestLimitsConfig) -> None:
+        self._config = config
+        self._reads, self._writes = (
+            RateLimit(rate, max(rate, 1) if rate > 0 else 0, self._clock)
+            for rate in (config.read_rate, config.write_rate)
+        )
+
+    def admit(self, request: object, consistency: str, is_leader: bool) -> None:
+        """Count a command, query or call. Raises `RateLimited` if the limit is enforced."""
+        mode = self._config.mode
+        if mode == "disabled" or (operation := limited_operation(request)) is None:
+            return
+        if (self._writes if operation.is_write else self._reads).admits():
+            return
+        name, limit_type = operation.name, "global/write" if operation.is_write else "global/read"
+        self._recorder.count("rpc.rate_limit.exceeded", limit_type=limit_type, op=name, mode=mode)
+        text = "RPC exceeded allowed rate limit: rpc=%s limit_type=%s limit_enforced=%s"
+        logger.debug(text, name, limit_type, str(mode == "enforcing").lower())
+        if mode == "enforcing":
+            needs_leader = operation.is_write or consistency == "consistent"
+            raise LeaderRateLimited if is_leader and needs_leader else RateLimited
 
 
 @dataclass(frozen=True, slots=True)
 class LimitedBackend:
-    """Applies the limit to the HTTP and DNS requests of a server, which need no RPC."""
+    """Counts and limits the HTTP and DNS requests of a server, which need no RPC.
+
+    `admit` receives each request with its consistency mode, and may raise. The methods return the
+    coroutine of the backend: a second coroutine would slow down each request.
+    """
 
     backend: Backend
-    limit: RateLimit
+    admit: Callable[[object, str], None]
 
     def acting_as(self, token: str) -> Backend:
-        return LimitedBackend(self.backend.acting_as(token), self.limit)
+        return LimitedBackend(self.backend.acting_as(token), self.admit)
 
-    async def write(self, command: Command) -> Any:
-        self.limit.take()
-        return await self.backend.write(command)
+    def write(self, command: Command) -> Coroutine[Any, Any, Any]:
+        self.admit(command, "")
+        return self.backend.write(command)
 
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
-        self.limit.take()
-        return await self.backend.read(query, options)
+    def read(self, query: Query, options: ReadOptions) -> Coroutine[Any, Any, ReadResult]:
+        self.admit(query, options.mode)
+        return self.backend.read(query, options)
 
-    async def ask(self, call: Call[T]) -> T:
-        self.limit.take()
-        return await self.backend.ask(call)
+    def ask(self, call: Call[T]) -> Coroutine[Any, Any, T]:
+        self.admit(call, "")
+        return self.backend.ask(call)
 
     def statistics(self) -> dict[str, dict[str, str]]:
         return self.backend.statistics()

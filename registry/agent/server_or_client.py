@@ -22,11 +22,11 @@ from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pool_settings import announced_level
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.anti_entropy import node_registration
-from registry.agent.rate_limit import LimitedBackend, RateLimit
+from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, RegistryError
+from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
 from registry.plugins import Plugins
 from registry.private_files import remove_tree
@@ -95,7 +95,7 @@ class AgentRole:
         raise NotImplementedError
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
-        """Return the backend for the front ends, to which `limits.rpc_rate` applies."""
+        """Return the backend for the front ends, to which the rate limits apply."""
         return self.backend
 
     def use_pools(self, pools: Pools) -> None:
@@ -248,9 +248,11 @@ class ServerRole(AgentRole):
         """Take ownership of `store` and bind the RPC port. Raises `ConfigError`, `StorageError`."""
         self._config = config
         self._store = store
+        self._metrics = metrics
+        self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
         try:
             self.server = _make_server(
-                config, node_id, data_dir, store, plugins, show_record, metrics
+                config, node_id, data_dir, store, plugins, show_record, metrics, self._limits
             )
         except BaseException:
             self._store.close()
@@ -297,14 +299,23 @@ class ServerRole(AgentRole):
         self._renew_sealer()
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
-        limits = config.limits
-        if limits.rpc_rate < 0:
-            return self.server
-        limit = RateLimit(limits.rpc_rate, limits.rpc_max_burst, time.monotonic)
-        return LimitedBackend(self.server, limit)
+        limit = RateLimit(config.limits.rpc_rate, config.limits.rpc_max_burst, time.monotonic)
+        count = self._metrics.counter("client.rpc").add
+
+        def admit(request: object, consistency: str) -> None:
+            count(1)
+            try:
+                limit.take()
+            except Overloaded:
+                self._metrics.count("client.rpc.exceeded")
+                raise
+            self.server.admit(request, consistency)
+
+        return LimitedBackend(self.server, admit)
 
     def configure(self, agent: AgentFacade) -> None:
         super().configure(agent)
+        self._limits.configure(agent.config.limits.request_limits)
         agent.backend = self.backend_of_requests(agent.config)
         agent.fields_changed()
         if self._issuer is not None:
@@ -378,6 +389,7 @@ def _make_server(
     plugins: Plugins,
     show_record: RowView,
     metrics: Metrics,
+    limits: RequestLimits,
 ) -> Server:
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
@@ -441,6 +453,7 @@ def _make_server(
         validators=plugins.kv_validators(),
         show=show_record,
         gate=_gate(config, machine),
+        limit=limits.admit,
         recorder=metrics,
     )
     if server.gate is not None:

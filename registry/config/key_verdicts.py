@@ -34,6 +34,10 @@ no effect without acl.enabled: only access control has a primary datacenter
     primary_datacenter
 no effect without telemetry.dogstatsd_addr: only DogStatsD has tags
     telemetry.dogstatsd_tags
+no effect without server: only servers have these limits
+    limits.request_limits.mode
+    limits.request_limits.read_rate
+    limits.request_limits.write_rate
 no effect without audit.enabled: audit.enabled is not true
     audit
 no effect without auto_encrypt.tls: auto_encrypt.tls is not true

@@ -41,6 +41,7 @@ SYSLOG_FACILITIES = (
     *("AUTHPRIV", "FTP"),
     *(f"LOCAL{number}" for number in range(8)),
 )
+_LIMIT_MODES = ("disabled", "permissive", "enforcing")
 HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 HEADER_VALUE = re.compile(r"[^\x00-\x08\x0a-\x1f\x7f]*")
 #: They delimit the response, so a fixed value would corrupt every response.
@@ -278,6 +279,7 @@ def _choices(config: AgentConfig) -> _Errors:
         ("acl.default_policy", config.acl.default_policy, policies),
         ("acl.mode", config.acl.mode, ("enforce", "observe")),
         ("acl.down_policy", config.acl.down_policy, (*policies, "extend-cache", "async-cache")),
+        ("limits.request_limits.mode", config.limits.request_limits.mode, _LIMIT_MODES),
         ("syslog_facility", facility, ("", *SYSLOG_FACILITIES)),
         ("dns_config.recursor_strategy", strategy, ("", "sequential", "random")),
     ):

@@ -202,9 +202,22 @@ class HttpConfig(Struct, frozen=True):
     idle_timeout_ns: int = 120 * SECOND
 
 
+class RequestLimitsConfig(Struct, frozen=True):
+    """Requests per second that one server takes; a negative rate means no limit."""
+
+    mode: Annotated[str, flat("RequestLimitsMode")] = "disabled"
+    read_rate: Annotated[float, flat("RequestLimitsReadRate")] = -1.0
+    write_rate: Annotated[float, flat("RequestLimitsWriteRate")] = -1.0
+
+    @property
+    def limits_reads(self) -> bool:
+        return self.mode != "disabled" and self.read_rate >= 0
+
+
 class LimitsConfig(Struct, frozen=True):
     http_max_conns_per_client: Annotated[int, RELOADS] = 200
     https_handshake_timeout_ns: int = 5 * SECOND
+    request_limits: Annotated[RequestLimitsConfig, RELOADS] = RequestLimitsConfig()
     rpc_handshake_timeout_ns: int = 5 * SECOND
     rpc_max_burst: Annotated[int, RELOADS] = 1000
     rpc_max_conns_per_client: int = 100

@@ -34,6 +34,7 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
     (errors.TooLarge, 413),
     (errors.OutOfRange, 400),
     (errors.ServerTooOld, 409),
+    (errors.LeaderRateLimited, 503),
     (errors.Overloaded, 429),
 )
 
@@ -112,7 +113,7 @@ def _unexplained_response(problem: Exception) -> ApiResponse:
         return _error_text(problem.reason, problem.status)
     if isinstance(problem, errors.RegistryError):
         status = next((code for kind, code in ERROR_STATUS if isinstance(problem, kind)), 500)
-        headers = (("Retry-After", "1"),) if status == 429 else ()
+        headers = (("Retry-After", "1"),) if isinstance(problem, errors.Overloaded) else ()
         return to_response(HttpError(status, str(problem), headers))
     logger.error("Request handler failed: error=%s", type(problem).__name__, exc_info=problem)
     return text_response(f"internal error: {type(problem).__name__}; the agent's log has more", 500)

@@ -184,7 +184,8 @@ class RequestPipeline:
             self._kept.close()
         config, self._kept, self._writes = self.agent.config, None, None
         # A rate limit counts each read at the backend.
-        if config.performance.kept_answers_mb and config.limits.rpc_rate < 0:
+        limits_reads = config.server and config.limits.request_limits.limits_reads
+        if config.performance.kept_answers_mb and config.limits.rpc_rate < 0 and not limits_reads:
             finish = self._finish if self._middleware is None else None
             # With a blocked path or a plugin's route among them, keys are not all alike.
             differ = config.http_config.block_endpoints or self.router.has_routes_below(KEY_PATTERN)

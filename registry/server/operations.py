@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from registry.server.rpc import calls
 from registry.state import key_listings, kv, locks, operator, prepared, sessions, txn
-from registry.state.acl import policies, replicas, tokens
+from registry.state.acl import grants, policies, replicas, tokens
 from registry.state.backup import restore
 from registry.state.base import Command, Query
 from registry.state.catalog import commands as catalog
@@ -71,8 +71,10 @@ _CALLS: Final[dict[type, Operation]] = {
     calls.DatacentersCall: Operation("Catalog.ListDatacenters", is_write=False),
 }
 
-#: Never limited either: autopilot, restores, and the replication to another datacenter's leader.
+#: Never limited either: the rights of a token, without which no reload could lift a limit;
+#: autopilot; restores; and the replication to another datacenter's leader.
 _EXEMPT: Final = (
+    grants.ResolveToken,
     *(operator.SetAutopilot, operator.GetAutopilot),
     *(restore.StagePiece, restore.DropRestore, restore.SwitchState),
     *(replicas.ListAclVersions, replicas.GetReplicas),

@@ -109,6 +109,10 @@ REMOVAL_LIMIT_S = 5.0
 _PREPARED_COMMANDS: Final = frozenset({*RESTORE_COMMANDS, Register, Deregister})
 
 
+#: Receives a request, its consistency mode and whether this server leads. Raises `RateLimited`.
+RequestLimit = Callable[[object, str, bool], None]
+
+
 class ServerSettings(msgspec.Struct, frozen=True):
     """The settings of a server, apart from its store. Times in seconds."""
 
@@ -141,8 +145,10 @@ class Server:
         show: RowView = msgspec.to_builtins,
         gate: Gate | None = None,
         recorder: Recorder | None = None,
+        limit: RequestLimit = lambda request, consistency, is_leader: None,
     ) -> None:
         """`network` is the network whose transport `driver` uses."""
+        self._limit = limit
         recorder = recorder or NullRecorder()
         self.settings = settings
         self.machine = machine
@@ -301,6 +307,10 @@ class Server:
         self.machine.topics.publish(frozenset({LEADERSHIP}))
         if change.role is RaftRole.LEADER:
             self.on_elected()
+
+    def admit(self, request: object, consistency: str = "") -> None:
+        """Count a command, query or call that arrives from outside. Raises `RateLimited`."""
+        self._limit(request, consistency, self.driver.is_leader)
 
     def acting_as(self, token: str) -> BoundBackend:
         return BoundBackend(self, token)

@@ -11,18 +11,21 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from typing import Any
 
+from registry.agent.client_backend import ClientBackend
 from registry.hooks import ExternalLog
 from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.rpc.pool import RpcPoolSettings
+from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.stream import Hello
 from registry.server.members import ServerMember, lone_server, servers_of
 from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc.network import NetworkSettings, ServerNetwork
-from registry.server.server import Server, ServerSettings
+from registry.server.server import RequestLimit, Server, ServerSettings
 from registry.state.catalog.queries import ListNodes
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
@@ -33,6 +36,10 @@ from support.engines import RunningEngine
 DATACENTER = "dc1"
 
 Engines = Mapping[str, MemoryEngine | RunningEngine]
+
+
+#: The hold time of `client_of`.
+HOLD_S = 2.0
 
 
 async def until(condition: Callable[[], bool], what: str = "", *, seconds: float = 20.0) -> None:
@@ -77,6 +84,7 @@ class LocalServer:
     ) -> None:
         self.engines = engines
         self.number = number
+        self.limit: RequestLimit = lambda request, consistency, is_leader: None
         self.store = MemoryStore()
         me = servers[number]
         first = Configuration(tuple(servers), segment=Segment(engine=first_engine))
@@ -123,7 +131,13 @@ class LocalServer:
             server_port=int(port),
         )
         settings = ServerSettings(facts, hold_timeout_s=self._hold_timeout_s)
-        self.server = _Server(settings, machine, self.driver, self.network)
+        self.server = _Server(
+            settings,
+            machine,
+            self.driver,
+            self.network,
+            limit=lambda *request: self.limit(*request),
+        )
 
     async def _open_log(self, engine: str, name: str) -> ExternalLog:
         return self.engines[engine].open(name)
@@ -230,3 +244,21 @@ async def cluster_of(
             for member in cluster.alive:
                 assert member.task is not None
                 member.task.cancel()
+
+
+@asynccontextmanager
+async def client_of(addresses: list[str], **options: Any) -> AsyncIterator[ClientBackend]:
+    """Run the backend of a client agent that knows the servers at these addresses."""
+    pool = Pool(
+        Hello(DATACENTER, "client"), RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4)
+    )
+    options.setdefault("hold_timeout_s", HOLD_S)
+    backend = ClientBackend(pool, rng=random.Random(options.pop("seed", 1)), **options)
+    backend.set_servers(addresses)
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(backend.run())
+        await asyncio.sleep(0)  # let it start
+        try:
+            yield backend
+        finally:
+            running.cancel()

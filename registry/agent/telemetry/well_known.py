@@ -22,7 +22,7 @@ _POOL_TIMERS = "memberlist.probeNode memberlist.pushPullNode"
 
 _SERVER_COUNTERS = """
     raft.apply raft.barrier raft.state.candidate raft.state.leader raft.state.follower
-    rpc.accept_conn rpc.request rpc.request_error rpc.query rpc.cross-dc
+    rpc.accept_conn rpc.request rpc.request_error rpc.query rpc.cross-dc rpc.rate_limit.exceeded
 """
 _SERVER_TIMERS = """
     raft.commitTime raft.fsm.apply raft.leader.dispatchLog raft.leader.lastContact

@@ -119,6 +119,7 @@ class ServerCalls:
         await _validate_content(body)
         call = kind.from_body(body)
         validate_caller(caller, call, self._server.network.rpc.security.rules)
+        self._server.admit(call)
         return calls.encode_answer(await self._server.ask(call, token))
 
     async def write(self, caller: Caller, body: bytes, token: str = "") -> bytes:
@@ -132,6 +133,7 @@ class ServerCalls:
         except Corrupt as problem:
             # These bytes come from the caller, not from our log, so this server need not stop.
             raise RemoteProtocolError(str(problem)) from problem
+        self._server.admit(command)
         carry_out = self._server.write_here if call.hop else self._server.write
         return encode_result(await carry_out(command, token))
 
@@ -145,6 +147,7 @@ class ServerCalls:
             query = decode_query(call.query)
         except Corrupt as problem:
             raise RemoteProtocolError(str(problem)) from problem
+        self._server.admit(query, call.options.mode)
         read = self._server.read_here if call.hop else self._server.read
         result = await read(query, msgspec.structs.replace(call.options, takes_pages=True), token)
         value, handle = b"", 0

@@ -66,7 +66,7 @@ class Hold:
     __slots__ = ("_error", "_left_s")
 
     def __init__(
-        self, seconds: float, rng: random.Random, error: Callable[[], NoLeader] = NoLeader
+        self, seconds: float, rng: random.Random, error: Callable[[], Unavailable] = NoLeader
     ) -> None:
         """`error` creates the exception that is raised when the budget is used up."""
         self._error = error

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -19,7 +18,7 @@ from registry.errors import (
     Overloaded,
     RegistryError,
 )
-from registry.rpc.pool import Pool, RpcPoolSettings
+from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.server.rpc import calls
 from registry.server.rpc.server_list import ServerList
@@ -29,27 +28,15 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.testing.ports import free_ports
 from support.campaign import assert_in_time
-from support.servers import DATACENTER, LocalCluster, LocalServer, cluster_of, until
-
-HOLD_S = 2.0
-
-
-@asynccontextmanager
-async def client_of(addresses: list[str], **options: Any) -> AsyncIterator[ClientBackend]:
-    pool = Pool(
-        Hello(DATACENTER, "client"), RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4)
-    )
-    backend = ClientBackend(
-        pool, hold_timeout_s=HOLD_S, rng=random.Random(options.pop("seed", 1)), **options
-    )
-    backend.set_servers(addresses)
-    async with asyncio.TaskGroup() as group:
-        running = group.create_task(backend.run())
-        await asyncio.sleep(0)  # let it start
-        try:
-            yield backend
-        finally:
-            running.cancel()
+from support.servers import (
+    DATACENTER,
+    HOLD_S,
+    LocalCluster,
+    LocalServer,
+    client_of,
+    cluster_of,
+    until,
+)
 
 
 @pytest.fixture

@@ -189,6 +189,10 @@ SHOWN_BY = {
     "unit/config/test_key_effects.py::test_the_request_rate_of_a_client_agent_is_limited": (
         "limits.rpc_rate limits.rpc_max_burst"
     ),
+    "unit/agent/test_request_limits.py::test_a_server_limits_its_own_clients_until_a_reload": (
+        "limits.request_limits.mode limits.request_limits.read_rate "
+        "limits.request_limits.write_rate"
+    ),
     "unit/config/test_key_effects.py::test_a_client_agent_waits_for_a_server_for_the_hold_time": (
         "performance.rpc_hold_timeout"
     ),
