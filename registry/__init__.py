@@ -9,3 +9,6 @@ __version__ = "0.2.0"
 
 #: The Consul version whose API this program implements. Clients parse it from `build` tags.
 COMPATIBLE_VERSION = "1.8.4"
+
+#: Names this program wherever Consul names the commit that it was built from.
+REVISION = f"registry-{__version__}"

@@ -236,6 +236,12 @@ def _ui(config: AgentConfig) -> _Errors:
         yield key, f"{key} cannot be {path}: the HTTP API uses that path"
 
 
+def _reported_version(config: AgentConfig) -> _Errors:
+    key, version = "reported_version", config.reported_version
+    if re.fullmatch(r"[1-9][0-9]{0,2}(\.[0-9]{1,3}){2}", version) is None:
+        yield key, f'{key} must be three numbers from 1.0.0 up, such as "1.20.1", not "{version}"'
+
+
 def _at_least(key: str, least: int, config: AgentConfig) -> _Errors:
     if (value := attrgetter(key)(config)) < least:
         bound = "greater than or equal to zero" if least == 0 else f"at least {least}"
@@ -362,6 +368,7 @@ _RULES: tuple[_Rule, ...] = (
     _ports,
     _listeners_unique,
     _ui,
+    _reported_version,
     partial(_at_least, "autopilot.max_trailing_logs", 0),
     partial(_at_least, "dns_config.udp_answer_limit", 0),
     partial(_at_least, "dns_config.a_record_limit", 0),

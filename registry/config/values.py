@@ -15,6 +15,7 @@ from typing import Annotated, Any
 
 from msgspec import Struct, field
 
+from registry import COMPATIBLE_VERSION
 from registry.plugins.settings import PluginSelection
 from registry.values.bounds import Unsigned
 from registry.values.catalog import Locality
@@ -482,6 +483,8 @@ class AgentConfig(Struct, frozen=True):
     storage_cache_mb: int = 64
     log_engine: str = "raft"  # of a new cluster; an existing cluster follows its own log
     feature_level_max: int = 0  # keeps the way back to an older version open; 0: no limit
+    #: The Consul version that clients are told. It changes no behaviour of the agent.
+    reported_version: Annotated[str, flat("Version")] = COMPATIBLE_VERSION
     plugin_dirs: Annotated[tuple[str, ...], NO_KEY] = ()  # -plugin-dir
     plugins: PluginSelection = PluginSelection()
     secrets: Annotated[SecretsConfig, RELOADS] = SecretsConfig()
@@ -490,6 +493,29 @@ class AgentConfig(Struct, frozen=True):
     def first_engine(self) -> str:
         """`log_engine` as the log names it: "" is Raft."""
         return "" if self.log_engine == "raft" else self.log_engine
+
+    @property
+    def own_node_meta(self) -> dict[str, str]:
+        """`node_meta`, and the reserved keys that every Consul agent gives its node."""
+        own = {"consul-network-segment": "", "consul-version": self.reported_version}
+        return own | self.node_meta
+
+    @property
+    def open_ports(self) -> Ports:
+        """`ports`, with -1 for each port on which this agent does not listen."""
+
+        def of_clients(face: str) -> int:
+            is_open = any(not each.startswith("unix:") for each in self.listen_addresses(face))
+            return int(getattr(self.ports, face)) if is_open else -1
+
+        return Ports(
+            dns=of_clients("dns"),
+            http=of_clients("http"),
+            https=of_clients("https"),
+            serf_lan=self.ports.serf_lan,
+            serf_wan=self.ports.serf_wan if self.server and self.ports.serf_wan > 0 else -1,
+            server=self.ports.server if self.server else -1,
+        )
 
     def allows_level(self, level: int) -> bool:
         return not 0 < self.feature_level_max < level

@@ -174,6 +174,7 @@ class RequestPipeline:
         )
         self._allowed_hosts = AllowedHosts(config)
         self._extra_headers = list(config.http_config.response_headers.items())
+        self._default_policy = ("X-Consul-Default-ACL-Policy", config.acl.default_policy)
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
         self._renew_kept()
@@ -281,6 +282,7 @@ class RequestPipeline:
         if self._extra_headers:
             given = {name.lower() for name, _ in headers}
             headers.extend(item for item in self._extra_headers if item[0].lower() not in given)
+        headers.append(self._default_policy)
         # A client would take a plugin's body for the next response.
         if response.status in (204, 304):
             response.body, response.pieces, response.stream = b"", None, None

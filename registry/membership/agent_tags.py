@@ -37,6 +37,7 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str
     datacenter: str
     build: str
+    revision: str = ""
     segment: str = ""
     protocol: int = 2
     acls: int = 0  # 0 off, 1 on, 2 legacy
@@ -56,7 +57,7 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
         """Return the tags sorted by name, so that equal agents send equal bytes."""
         tags = {
             "acls": str(self.acls),
-            "build": f"{self.build}:",
+            "build": f"{self.build}:{self.revision}",
             "dc": self.datacenter,
             "id": self.node_id,
             "role": SERVER_ROLE if self.is_server else CLIENT_ROLE,

@@ -72,7 +72,11 @@ def test_every_agent_resolves_names(cluster: AgentCluster, name: str, over_tcp: 
         ("web.service.consul.", "A"): [f"IN A {client.address}"],
         ("v1.2.web.service.other.test.", "A"): [f"IN A {client.address}"],
         ("_web._tcp.service.consul.", "SRV"): [f"IN SRV 1 1 8080 {target}"],
-        ("client1.node.consul.", "TXT"): ['IN TXT "consul-network-segment="', 'IN TXT "rack=r1"'],
+        ("client1.node.consul.", "TXT"): [
+            'IN TXT "consul-network-segment="',
+            'IN TXT "consul-version=1.8.4"',
+            'IN TXT "rack=r1"',
+        ],
         (dns.reversename.from_address(client.address).to_text(), "PTR"): [f"IN PTR {target}"],
     }
     for (asked, rdtype), found in expected.items():

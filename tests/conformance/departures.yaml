@@ -6,6 +6,46 @@
 # `adds` is for a new field in many answers: in the steps whose request matches `to`, each expected
 # object that has the field `beside` also has `fields`.
 
+- what: A node's metadata has the key `consul-version`
+  why: Today's Consul has it
+  cases:
+    en-body-token:
+      6:
+        expect: &indexed
+          status: 200
+          headers: {X-Consul-Index: <index>, Content-Type: application/json}
+          json:
+          - &instance
+            ID: ${node_id}
+            Node: ${node}
+            Address: ${address}
+            Datacenter: ${dc}
+            TaggedAddresses: {lan: '${address}', lan_ipv4: '${address}', wan: '${address}', wan_ipv4: '${address}'}
+            NodeMeta: {consul-network-segment: '', consul-version: 1.8.4}
+            ServiceKind: ''
+            ServiceID: ${p}-s
+            ServiceName: ${p}-s
+            ServiceTags: []
+            ServiceAddress: ''
+            ServiceWeights: {Passing: 1, Warning: 1}
+            ServiceMeta: {}
+            ServicePort: 0
+            ServiceEnableTagOverride: false
+            ServiceProxy: {MeshGateway: {}, Expose: {}}
+            ServiceConnect: {}
+            CreateIndex: <index:1>
+            ModifyIndex: <index:1>
+    en-body-token-sync:
+      5: &synced
+        expect: {<<: *indexed, json: [{<<: *instance, ServiceID: '${p}', ServiceName: '${p}'}]}
+      7: *synced
+    ar-service-identity:
+      7:
+        expect:
+          <<: *indexed
+          json:
+          - {<<: *instance, ServiceID: '${p}-w', ServiceName: '${p}-w', CreateIndex: '<index:4>', ModifyIndex: '<index:4>'}
+
 - what: A transaction knows the verb `get-or-empty`
   why: Today's Consul has it, and newer clients use it
   cases:

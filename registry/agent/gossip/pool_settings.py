@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from registry import COMPATIBLE_VERSION
+from registry import REVISION
 from registry.config.values import AgentConfig, Gossip
 from registry.membership.agent_tags import AgentTags
 from registry.membership.merge_rules import LanRules, wan_merge_error
@@ -71,7 +71,8 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
     return AgentTags(
         node_id=node_id,
         datacenter=config.datacenter,
-        build=COMPATIBLE_VERSION,
+        build=config.reported_version,
+        revision=REVISION,
         protocol=config.protocol,
         acls=int(config.acl.enabled),
         is_server=config.server,

@@ -494,7 +494,7 @@ def node_registration(config: AgentConfig, node_id: str) -> Register:
         address=config.advertise_addr,
         datacenter=config.datacenter,
         tagged_addresses=dict(sorted(config.tagged_addresses.items())),
-        node_meta={"consul-network-segment": "", **config.node_meta},  # every Consul node has it
+        node_meta=config.own_node_meta,
         locality=config.locality or None,
     )
 

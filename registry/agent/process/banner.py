@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from registry import COMPATIBLE_VERSION
+from registry import __version__
 from registry.config.encryption import dials_only_tls, encrypts_gossip, requires_certificates
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_address
@@ -11,19 +11,20 @@ from registry.config.web_ui import serves_ui, ui_address
 def start_banner(config: AgentConfig, node_id: str) -> str:
     """Return the settings of this agent, with right-aligned names, and the address of the web
     UI."""
-    ports = config.ports
+    ports = config.open_ports
+    for_clients = _listed(HTTP=ports.http, HTTPS=ports.https, DNS=ports.dns)
+    for_agents = _listed(LAN=ports.serf_lan, WAN=ports.serf_wan)
     # A client agent has no server port, so only its HTTPS API can require certificates.
     incoming = requires_certificates(config) if config.server else config.tls.https.verify_incoming
     outgoing = dials_only_tls(config)
     lines = {
-        "Version": f"'{COMPATIBLE_VERSION}'",
+        "Version": f"'{config.reported_version}'",
         "Node ID": f"'{node_id}'",
         "Node name": f"'{config.node_name}'",
         "Datacenter": f"'{config.datacenter}' (Segment: '{'<all>' if config.server else ''}')",
         "Server": f"{_yes(config.server)} (Bootstrap: {_yes(config.bootstrap)})",
-        "Client Addr": f"[{config.client_addr}] (HTTP: {ports.http}, HTTPS: {ports.https}, "
-        f"gRPC: {ports.grpc}, DNS: {ports.dns})",
-        "Cluster Addr": f"{config.advertise_addr} (LAN: {ports.serf_lan}, WAN: {ports.serf_wan})",
+        "Client Addr": f"[{config.client_addr}] ({for_clients})",
+        "Cluster Addr": f"{config.advertise_addr} ({for_agents})",
         "Encrypt": f"Gossip: {_yes(encrypts_gossip(config))}, TLS-Outgoing: "
         f"{_yes(outgoing)}, TLS-Incoming: {_yes(incoming)}",
     }
@@ -34,9 +35,14 @@ def start_banner(config: AgentConfig, node_id: str) -> str:
     address = ui_address(config) if serves_ui(config) else ""
     ui = f"==> Web UI: {address}\n" if address else ""
     return (
+        f"==> registry {__version__}, compatible with Consul\n"
         f"==> Starting Consul agent...\n{facts}\n\n{ui}"
         "==> Log data will now stream in as it occurs:\n"
     )
+
+
+def _listed(**ports: int) -> str:
+    return ", ".join(f"{name}: {port}" for name, port in ports.items() if port > 0) or "no ports"
 
 
 def _yes(value: bool) -> str:

@@ -7,14 +7,12 @@ import json
 import secrets
 import sys
 
-from registry import COMPATIBLE_VERSION, __version__
+from registry import COMPATIBLE_VERSION, REVISION
 from registry.cli.command import CommandError, Invocation, command
 from registry.errors import ConfigError
 from registry.goflags import Flag, switch
 
 GOSSIP_KEY_BYTES = 32
-#: Identifies this program. Consul shows a commit here.
-REVISION = f"registry-{__version__}"
 PROTOCOL_DEFAULT, PROTOCOL_MIN, PROTOCOL_MAX = 2, 2, 3
 
 FORMAT_FLAG = Flag("format", "pretty or json; default pretty.", default="pretty")

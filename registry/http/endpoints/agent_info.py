@@ -16,7 +16,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from registry import COMPATIBLE_VERSION
+from registry import REVISION
 from registry.acl.filtering import FilteringRights
 from registry.agent.access.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade
@@ -160,22 +160,23 @@ async def self_(request: ApiRequest) -> SelfObject:
             "Datacenter": agent.datacenter,
             "NodeName": agent.node_name,
             "NodeID": agent.node_id,
-            "Revision": "",
+            "Revision": REVISION,
             "Server": agent.config.server,
-            "Version": COMPATIBLE_VERSION,
+            "Version": agent.config.reported_version,
         },
         "DebugConfig": {**debug_config(agent.config), "Plugins": _shown_plugins(agent)},
         "Coord": None if agent.config.disable_coordinates else point_view(coordinate),
         "Member": msgspec.to_builtins(agent.membership.local_member()),
         "Stats": statistics(agent),
-        "Meta": {"consul-network-segment": "", **agent.config.node_meta},
+        "Meta": agent.config.own_node_meta,
     }
 
 
 @routes.get("/v1/agent/version", OPEN)
 async def version(request: ApiRequest) -> VersionObject:
     """Return the Consul version that the API is compatible with."""
-    return {"SHA": "", "BuildDate": _NO_DATE, "HumanVersion": COMPATIBLE_VERSION, "FIPS": ""}
+    reported = request.agent.config.reported_version
+    return {"SHA": "", "BuildDate": _NO_DATE, "HumanVersion": reported, "FIPS": ""}
 
 
 def _shown_plugins(agent: AgentFacade) -> dict[str, Any]:
@@ -197,7 +198,7 @@ def statistics(agent: AgentFacade) -> dict[str, dict[str, str]]:
     """Return the blocks that `registry info` shows. All values are text."""
     blocks = {
         "agent": _local_statistics(agent),
-        "build": {"prerelease": "", "revision": "", "version": COMPATIBLE_VERSION},
+        "build": {"prerelease": "", "revision": REVISION, "version": agent.config.reported_version},
         "consul": {"server": str(agent.config.server).lower()},
         "runtime": {
             "arch": _GO_ARCHITECTURES.get(platform.machine(), platform.machine()),

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from registry import COMPATIBLE_VERSION
+from registry import REVISION
 from registry.config.key_table import KEYS, Key
 from registry.config.values import AgentConfig, Tokens
 from registry.urls import with_shown_urls
@@ -61,6 +61,8 @@ _ABSENT: Final[Mapping[str, Any]] = {
     "ExposeMaxPort": 0,
     "ExposeMinPort": 0,
     "GRPCAddrs": [],
+    "GRPCTLSAddrs": [],
+    "GRPCTLSPort": -1,
     "NonVotingServer": False,
     "PrimaryGateways": [],
     "PrimaryGatewaysInterval": "30s",
@@ -70,15 +72,16 @@ _ABSENT: Final[Mapping[str, Any]] = {
 
 
 def debug_config(config: AgentConfig) -> dict[str, Any]:
-    """Return the value of `DebugConfig`."""
+    """Return the value of `DebugConfig`. A port that is not open is -1."""
+    addresses = _addresses(config)
+    config = msgspec.structs.replace(config, ports=config.open_ports)
     return {
         **shown_config(config),
         **{name: _value_at(config, key.attribute) for name, key in sorted(_flat_names())},
         **{name: _value_at(config, path) for name, path in _MORE_FLAT_NAMES.items()},
-        **_addresses(config),
+        **addresses,
         **_ABSENT,
-        "Revision": "",
-        "Version": COMPATIBLE_VERSION,
+        "Revision": REVISION,
         "VersionPrerelease": "",
     }
 
@@ -107,7 +110,7 @@ def _value_at(config: AgentConfig, path: str) -> Any:
 
 def _addresses(config: AgentConfig) -> dict[str, Any]:
     """Return the listening and advertised addresses as URLs."""
-    ports = config.ports
+    ports = config.open_ports
     return {
         "ClientAddrs": config.client_addr.split(),
         "DNSAddrs": [

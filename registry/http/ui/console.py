@@ -7,6 +7,7 @@ from typing import TypedDict
 
 import msgspec
 
+from registry import __version__
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
@@ -101,12 +102,14 @@ class TotalsObject(View, frozen=True):
 class StartObject(View, frozen=True):
     """`AccessControl` is "off", "enforce" or "observe".
 
-    `KeyPlugins` names the installed plugins among those that the page of keys uses.
+    `KeyPlugins` names the installed plugins among those that the page of keys uses. `Version`
+    is that of this program, not that of Consul.
     """
 
     datacenter: str
     access_control: str
     key_plugins: list[str]
+    version: str
 
 
 @routes.get("/v1/internal/ui/start", OPEN)
@@ -116,7 +119,7 @@ async def start(request: ApiRequest) -> StartObject:
     acl = agent.config.acl
     installed = {plugin["Name"] for plugin in agent.plugins.report()}
     mode = acl.mode if acl.enabled else "off"
-    return StartObject(agent.datacenter, mode, sorted(installed & _KEY_PLUGINS))
+    return StartObject(agent.datacenter, mode, sorted(installed & _KEY_PLUGINS), __version__)
 
 
 @routes.get("/v1/internal/ui/summary", DATACENTER)
@@ -221,12 +224,21 @@ async def cluster(request: ApiRequest) -> ClusterObject:
     request.declare(subjects.of_paths("/v1/operator/autopilot/state"))
     report = await request.agent.backend.ask(AutopilotCall())
     leader = next((server.id for server in report.servers if server.leader), "")
-    return ClusterObject(leader, report.term, [_server(each, report) for each in report.servers])
+    builds = {
+        member.tags.get("id"): member.tags.get("build", "")
+        for member in request.agent.membership.members()
+    }
+    servers = [_server(each, report, builds.get(each.id, "")) for each in report.servers]
+    return ClusterObject(leader, report.term, servers)
 
 
-def _server(server: ServerHealth, report: AutopilotReport) -> ServerObject:
+def _server(server: ServerHealth, report: AutopilotReport, build: str) -> ServerObject:
     # A leader of an earlier version does not report its commit index.
     committed = min(server.last_index, report.commit_index or server.last_index)
     lag = max(0, report.commit_index - server.last_index)
+    # The tag is `1.8.4:registry-0.2.0`. Earlier versions name only Consul's.
+    version = build.partition(":")[2].replace("-", " ", 1) or server.version
     # Servers apply committed entries at once.
-    return ServerObject.of(server, applied_index=committed, commit_index=committed, lag_entries=lag)
+    return ServerObject.of(
+        server, applied_index=committed, commit_index=committed, lag_entries=lag, version=version
+    )

@@ -44,6 +44,7 @@
     Datacenter: string;
     AccessControl: typeof agent.accessControl;
     KeyPlugins: string[];
+    Version: string;
   }
 
   /** Loads the settings that need `agent:read`. The pages also work without them. */
@@ -61,6 +62,7 @@
     agent.datacenter = value.Datacenter;
     agent.accessControl = value.AccessControl;
     agent.keyPlugins = value.KeyPlugins;
+    agent.version = value.Version;
     const { datacenter, page } = router.place;
     if (!page) {
       router.go(router.to("overview", "", {}, datacenter || agent.datacenter), { replace: true });

@@ -87,6 +87,7 @@ SAMPLES: dict[str, Any] = {
     "plugins.settings": {"x": {"y": 1}},
     "protocol": 3,
     "raft_protocol": 2,
+    "reported_version": "1.20.1",
     "reconnect_timeout": "9h",
     "reconnect_timeout_wan": "9h",
     "serf_lan": "127.0.0.2",

@@ -1,6 +1,8 @@
 /** The agent that serves this UI. */
 export const agent = $state({
   datacenter: "",
+  /** The version of the registry, not that of Consul. */
+  version: "",
   /** "" if the token may not read the agent's settings. */
   node: "",
   /** The DNS domain, or "" if it is unknown or the agent serves no DNS. */

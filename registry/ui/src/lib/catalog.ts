@@ -49,6 +49,7 @@ const GOSSIP_CHECK = "serfHealth";
 const NODE_MAINTENANCE = "_node_maintenance";
 const SERVICE_MAINTENANCE = "_service_maintenance:";
 const SEGMENT = "consul-network-segment";
+const REPORTED_VERSION = "consul-version";
 const SERVER_SERVICE = "consul";
 
 export const healthOf = (checks: readonly Check[]): Health => worst(checks.map((each) => each.Status));
@@ -74,10 +75,10 @@ export const isOfServers = (service: Service): boolean => service.Service === SE
 
 export const isServer = (node: Node): boolean => node.Services.some(isOfServers);
 
-/** The metadata of a node. Agents write their network segment into it even if they have none. */
+/** The metadata of a node. Every agent adds an empty segment and Consul's version, which say nothing. */
 export function metaOf(node: Pick<Node, "Meta">): Record<string, string> {
   const entries = Object.entries(node.Meta ?? {});
-  return Object.fromEntries(entries.filter(([name, value]) => value || name !== SEGMENT));
+  return Object.fromEntries(entries.filter(([name, value]) => name !== REPORTED_VERSION && (value || name !== SEGMENT)));
 }
 
 export const ownChecks = (node: Node): Check[] => node.Checks.filter((each) => !each.ServiceID);

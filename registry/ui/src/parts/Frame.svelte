@@ -64,7 +64,7 @@
           <circle cx="16" cy="16" r="4" />
         </svg>
       </a>
-      <div class="name"><strong>registry</strong><Datacenters /></div>
+      <div class="name"><span><strong>registry</strong> <small class="faint">{agent.version}</small></span><Datacenters /></div>
       <button class="button bare square closer" aria-label={t("close")} bind:this={closer} onclick={() => setMenu(false)}>
         <Icon name="close" />
       </button>

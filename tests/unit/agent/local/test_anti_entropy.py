@@ -444,7 +444,11 @@ async def test_changed_node_facts_are_written(
     await sync.sync_full()
     sync.reconfigure(replace(local.config, node_meta={"rack": "r2"}))
     await sync.sync_changes()
-    assert (await catalog.node()).meta == {"consul-network-segment": "", "rack": "r2"}
+    assert (await catalog.node()).meta == {
+        "consul-network-segment": "",
+        "consul-version": "1.8.4",
+        "rack": "r2",
+    }
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-import { endpoint, healthOf, type Instance } from "../../lib/catalog";
+import { metaOf, endpoint, healthOf, type Instance } from "../../lib/catalog";
 import { searchable } from "../../lib/filter";
 import type { Health } from "../../lib/health";
 
@@ -18,7 +18,7 @@ export const idOf = ({ Node, Service }: Instance): string => `${Node.Node}/${Ser
 export function rowOf(instance: Instance): Row {
   const { Node, Service, Checks } = instance;
   const address = endpoint(Service.Address || Node.Address, Service.Port);
-  const meta = Object.entries({ ...Node.Meta, ...Service.Meta }).map(([name, value]) => `${name}=${value}`);
+  const meta = Object.entries({ ...metaOf(Node), ...Service.Meta }).map(([name, value]) => `${name}=${value}`);
   const checks = Checks.flatMap((each) => [each.Name, each.Output, each.Notes]);
   return {
     id: idOf(instance),
