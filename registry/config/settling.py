@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
+from functools import cache
 from operator import attrgetter
 from typing import Any
 
@@ -82,7 +83,7 @@ def settle(
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
     try:
-        config = _with_addresses(config, values, host.interfaces)
+        config = _with_addresses(config, values, host.interfaces, warnings)
     except KeyProblem as problem:
         raise _with_other_errors(problem, values, host, dev=dev) from None
     validate_config(config)
@@ -145,9 +146,15 @@ def _with_derived_defaults(config: AgentConfig, given: Mapping[str, Any], host: 
 
 
 def _with_addresses(
-    config: AgentConfig, given: Mapping[str, Any], interfaces: Iterable[Interface]
+    config: AgentConfig,
+    given: Mapping[str, Any],
+    interfaces: Iterable[Interface],
+    warnings: list[str],
 ) -> AgentConfig:
-    """Expand templates, and fill in the addresses that default to other addresses."""
+    """Expand templates, and fill in the addresses that default to other addresses.
+
+    A template without a result leaves its key unset, and adds to `warnings`.
+    """
 
     def expanded(key: str, text: str) -> str:
         try:
@@ -155,20 +162,26 @@ def _with_addresses(
         except ValueError as error:
             raise KeyProblem(key, f"{key}: {error}") from None
         if text.strip() and not found:
-            raise KeyProblem(key, f"{key}: {text} gives no address")
+            if key == "bind_addr":
+                raise KeyProblem(key, f"{key}: {text} gives no address")
+            warnings.append(f"{key}: {text} gives no address on this machine")
         return found
 
+    @cache
     def one(key: str) -> str:
-        return _one_ip(key, expanded(key, given[key])) if given.get(key) else ""
+        text = given.get(key, "")
+        found = expanded(key, text)
+        return _one_ip(key, found) if found or text.isspace() else ""
 
     def several(key: str, text: str) -> str:
-        return " ".join(_listener(key, word) for word in expanded(key, text).split())
+        words = expanded(key, text).split()
+        return " ".join(dict.fromkeys(_listener(key, word) for word in words))
 
     def of_family(key: str, default: str, version: int) -> str:
-        address = _ip(key, given.get(key) or default)
+        address = one(key) or default
         fits = ipaddress.ip_address(address).version == version
-        if given.get(key) and not fits:
-            raise KeyProblem(key, f"{key}: {given[key]} is not an IPv{version} address")
+        if one(key) and not fits:
+            raise KeyProblem(key, f"{key}: {address} is not an IPv{version} address")
         return address if fits else ""
 
     if not config.bind_addr:
@@ -176,6 +189,9 @@ def _with_addresses(
     bind = one("bind_addr") or config.bind_addr
     lan = one("advertise_addr") or _own_address(bind, interfaces)
     wan = one("advertise_addr_wan") or lan
+    for key in ("start_join", "start_join_wan", "retry_join", "retry_join_wan"):
+        for text in getattr(config, key):
+            expanded(key, text)  # only to report errors: each attempt to join expands it again
     faces = asdict(config.addresses).items()
     config = replace(
         config,

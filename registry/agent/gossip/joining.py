@@ -3,7 +3,7 @@
 `start_join` is tried before the start ends; if no agent answers, it counts as `retry_join`, which
 retries every `retry_interval`, up to `retry_max` times (0: no limit), and more often
 during the first interval (`retry_pauses`). One address that answers is enough, because gossip finds
-the other members. Host names are resolved, and discovery providers asked, for each attempt.
+the other members. Each attempt expands templates, asks discovery providers and resolves host names.
 
 Gossip retries failed members only at their old addresses. So an agent that misses its servers joins
 through `retry_join` again, which finds servers that have moved meanwhile (`stay_joined`).
@@ -20,6 +20,7 @@ import msgspec
 
 from registry.agent.facade import Membership
 from registry.agent.gossip.discovery import discover
+from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import DiscoveryProvider
@@ -170,7 +171,7 @@ async def _join_all(
     count, reasons, of_providers = 0, [], []
     for given in sorted(addresses, key=is_discovery):  # a slow cloud must not delay the others
         try:
-            found = await discover(given, providers()) if is_discovery(given) else [given]
+            found = await _find_addresses(given, providers)
         except Unavailable as error:
             of_providers.append(str(error))
             continue
@@ -182,3 +183,18 @@ async def _join_all(
     if count and of_providers:  # the caller reports only attempts that fail
         logger.warning("Cannot discover servers: error=%s", "; ".join(of_providers))
     return count, of_providers + reasons
+
+
+async def _find_addresses(given: str, providers: Providers) -> Sequence[str]:
+    """Return the addresses that one configured entry means now. Raises `Unavailable`."""
+    if is_discovery(given):
+        return await discover(given, providers())
+    if not is_template(given):
+        return [given]
+    try:
+        found = await asyncio.to_thread(expand, given, HostInterfaces())
+    except ValueError as error:
+        raise Unavailable(str(error)) from None
+    if not found.split():
+        raise Unavailable(f"{given} gives no address")
+    return found.split()

@@ -19,6 +19,7 @@ from registry.agent.gossip.joining import (
     stay_joined,
 )
 from registry.agent.gossip.missing_servers import MissingServers
+from registry.config.address_templates import Interface, interfaces
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider
@@ -223,3 +224,14 @@ def test_who_searches_for_servers(changes: str, by_server: bool, by_client: bool
             tags = server_tags if name.startswith("s") else {}
             missing.member_changed(Member(name, "::1", 8301, tags, MemberStatus[status.upper()]))
         assert missing.noticed.is_set() == searches
+
+
+async def test_templates_are_expanded_for_each_attempt(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    found = [Interface(name="eth0", address=address) for address in ("10.0.0.1", "10.0.0.2")]
+    monkeypatch.setattr(interfaces, "host_interfaces", iter([[], found]).__next__)
+    pool = Pool("10.0.0.2")
+    await keep_joining(pool, plan("{{ GetPrivateIPs }}", most=1))
+    assert pool.asked == [("10.0.0.1", False), ("10.0.0.2", False)]
+    assert "{{ GetPrivateIPs }} gives no address" in caplog.text

@@ -333,7 +333,7 @@ def test_an_unknown_format() -> None:
         ),
         pytest.param(
             ["-dev", "-bind={{ Nothing }}"],
-            'command line: bind_addr: template: no function "Nothing"',
+            'command line: bind_addr: template {{ Nothing }}: the function "Nothing" is not',
             id="bad template",
         ),
         pytest.param(
@@ -342,9 +342,9 @@ def test_an_unknown_format() -> None:
             id="empty template",
         ),
         pytest.param(
-            ["-dev", '-client={{ GetInterfaceIP "x" }}'],
-            'command line: client_addr: {{ GetInterfaceIP "x" }} gives no address',
-            id="empty template of the API",
+            ["-dev", "-retry-join={{ GetPrivateIP"],
+            "command line: retry_join: template {{ GetPrivateIP: it ends too early",
+            id="bad template to join",
         ),
         pytest.param(
             ["-dev", "-client=localhost"],
@@ -573,6 +573,18 @@ def test_the_data_of_a_consul_server_is_rejected(tmp_path: Path, log: str, role:
             id="the LAN key for the WAN",
         ),
         pytest.param('bind_addr = "{{ GetPrivateIP }}"', "serf_lan", "10.0.0.5", id="template"),
+        pytest.param(
+            'advertise_addr_wan_ipv4 = "{{ GetPrivateIP }}"',
+            "advertise_addr_wan_ipv4",
+            "10.0.0.5",
+            id="template for one family",
+        ),
+        pytest.param(
+            'client_addr = "10.0.0.5 {{ GetPrivateIPs }}"',
+            "client_addr",
+            "10.0.0.5",
+            id="an address that a template repeats",
+        ),
         pytest.param(
             'recursors = ["8.8.8.8", "::1", "9.9.9.9:54"]',
             "recursors",
@@ -1173,3 +1185,10 @@ def test_the_whole_configuration_can_be_shown() -> None:
     """`/v1/agent/self` returns it as JSON."""
     shown = msgspec.json.decode(msgspec.json.encode(load("-dev").config))
     assert shown["ports"]["http"] == 8500
+
+
+@pytest.mark.parametrize("key", ["advertise_addr", "advertise_addr_wan", "serf_lan"])
+def test_a_template_without_a_result_leaves_its_key_unset(key: str) -> None:
+    loaded = load_hcl(key + ' = "{{ GetPublicIP }}"')
+    assert getattr(loaded.config, key) == "127.0.0.1"
+    assert key + ": {{ GetPublicIP }} gives no address on this machine" in loaded.warnings
