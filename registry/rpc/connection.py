@@ -12,6 +12,7 @@ from registry.rpc import stream
 from registry.rpc.faults import error_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import AnyFrame, ConnectionLimits, Hello, Side, Stream, StreamPhase
+from registry.values.source_address import source_address
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.channel import Channel
@@ -280,8 +281,9 @@ async def dial(
 
     Raises `Unreachable`.
     """
+    bind_ip = security.rules.bind_ip if security else ""
     if security is None or not security.rules.protects_dialling:
-        return await _open(Connection(address, hello, limits), timeout_s)
+        return await _open(Connection(address, hello, limits), bind_ip, timeout_s)
     from registry.rpc.encryption.channel import dialling_channels  # late: it is optional
 
     if security.rules.awaits_certificate:
@@ -291,7 +293,7 @@ async def dial(
     try:
         for channel in dialling_channels(security, hello.datacenter):
             try:
-                return await _open(Connection(address, hello, limits, channel), timeout_s)
+                return await _open(Connection(address, hello, limits, channel), bind_ip, timeout_s)
             except (HandshakeFailed, NoGreeting) as problem:
                 failure = failure or problem
     except RemoteProtocolError as problem:  # our own TLS settings allow no handshake
@@ -300,13 +302,15 @@ async def dial(
     raise failure or HandshakeFailed(address, "this agent lacks ca_file or the gossip key")
 
 
-async def _open(connection: Connection, timeout_s: float) -> Connection:
+async def _open(connection: Connection, bind_ip: str, timeout_s: float) -> Connection:
     address = connection.address
     host, _, port = address.rpartition(":")
+    host = host.strip("[]")
+    source = source_address(bind_ip, host)
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
-            await loop.create_connection(lambda: connection, host.strip("[]"), int(port))
+            await loop.create_connection(lambda: connection, host, int(port), local_addr=source)
             await connection.opened
             return connection
     except TimeoutError as problem:

@@ -23,6 +23,8 @@ class SecurityRules:
 
     datacenter: str = ""
     domain: str = ""
+    #: Outgoing connections come from this IP, which firewalls expect; "": the system chooses.
+    bind_ip: str = ""
 
     #: For outgoing connections; None: no TLS.
     dialling: ssl.SSLContext | None = None

@@ -27,6 +27,7 @@ def security_rules(config: AgentConfig) -> SecurityRules:
     return SecurityRules(
         datacenter=config.datacenter,
         domain=config.domain,
+        bind_ip=config.bind_addr,
         dialling=dialling_context(config) if rpc.has_authority else None,
         purpose=TlsPurpose.ISSUED if auto.tls else TlsPurpose.CONFIGURED,
         awaits_certificate=auto.tls and not os.path.exists(issued_file(config)),

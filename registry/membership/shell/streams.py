@@ -25,6 +25,7 @@ from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.measuring import PoolMetrics
 from registry.membership.swim.stream_reading import NoReply, StreamBuffer, StreamResult, read_stream
 from registry.shares import Budget, Claim, expire, outgoing_slots
+from registry.values.source_address import source_address
 
 #: Longer messages are decoded in the thread. Decompressed they may be a hundred times as long.
 SHORT_BYTES: Final = 4096
@@ -103,7 +104,9 @@ class Streams:
         """Send the request, and pass the reply or the failure to the core."""
         try:
             async with asyncio.timeout(request.timeout_ms / 1000), outgoing_slots("gossip"):
-                reply = await exchange_message(request, self._live.metrics)
+                reply = await exchange_message(
+                    request, self._live.settings.bind[0], self._live.metrics
+                )
         except (OSError, RemoteProtocolError) as problem:
             address = format_address(request.address)
             result: StreamResult = NoReply(f"dial tcp {address}: {dial_error(problem)}")
@@ -161,10 +164,11 @@ async def read_message(
     return b""
 
 
-async def exchange_message(request: OpenStream, metrics: PoolMetrics) -> bytes:
+async def exchange_message(request: OpenStream, bind_ip: str, metrics: PoolMetrics) -> bytes:
     """Send a request and return the reply. Raises `OSError` and `RemoteProtocolError`."""
     data = await seal(request.content)
-    reader, writer = await asyncio.open_connection(*request.address)
+    source = source_address(bind_ip, request.address[0])
+    reader, writer = await asyncio.open_connection(*request.address, local_addr=source)
     metrics.count("memberlist.tcp.connect")
     metrics.count("memberlist.tcp.sent", len(data))
     try:

@@ -137,8 +137,15 @@ class SocketCalls:
         return sock, protocol
 
     async def create_connection(
-        self, factory: Callable[[], Any], host: str, port: int, *, sock: Stream | None = None
+        self,
+        factory: Callable[[], Any],
+        host: str,
+        port: int,
+        *,
+        sock: Stream | None = None,
+        local_addr: Address | None = None,
     ) -> tuple[Stream, Any]:
+        assert local_addr in (None, (self.host.ip, 0)), "a host has one address"
         stream = sock or await self._connect((host, port))
         stream.attach(protocol := factory())
         return stream, protocol
