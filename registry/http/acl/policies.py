@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Final
+from urllib.parse import unquote
 
 import msgspec
 
@@ -89,7 +90,8 @@ async def get_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
 @routes.get("/v1/acl/policy/name/", _POLICY_NAME, *READ, _NO_NAME)
 async def get_named_policy(request: ApiRequest) -> ReadResponse[PolicyObject]:
     """Return the policy with a name."""
-    query = GetPolicy(link=AclLink(name=_POLICY_NAME.of(request)))
+    # The Go client escapes the "/" of a name twice.
+    query = GetPolicy(link=AclLink(name=unquote(_POLICY_NAME.of(request))))
     return await answer_one(request, query, policy_view, _NO_NAME)
 
 

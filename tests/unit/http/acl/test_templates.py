@@ -105,7 +105,7 @@ async def test_a_token_reads_back_as_it_was_written(agent: InProcessAgent) -> No
 
 
 async def test_the_read_only_policy(agent: InProcessAgent) -> None:
-    policy = (await send(agent, "GET policy/name/builtin%2Fglobal-read-only")).json()
+    policy = (await send(agent, "GET policy/name/builtin%252Fglobal-read-only")).json()
     token = await new_token(agent, Policies=[{"ID": policy["ID"]}])
     assert await rights(agent, token, "a") == {f"{each}:read" for each in ACCESSES} - {
         "intention:read"
