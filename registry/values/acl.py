@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
-from registry.values.bounds import TimeMs, Unsigned
+from registry.values.bounds import Bound, TimeMs, Unsigned
 
 MANAGEMENT_POLICY_ID: Final = "00000000-0000-0000-0000-000000000001"
 MANAGEMENT_POLICY_NAME: Final = "global-management"
@@ -17,6 +17,8 @@ ANONYMOUS_SECRET: Final = "anonymous"
 
 #: Shown in place of a secret, or of a name that the reader may not see.
 HIDDEN: Final = "<hidden>"
+
+_ZoneOffset = Annotated[int, Bound(ge=-86_399, le=86_399)]
 
 
 class AclLink(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -98,6 +100,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     local: bool = False  # valid only in the datacenter that stores it
     auth_method: str = ""  # the method whose login made the token
     expires_ms: TimeMs = 0  # 0 = never
+    expires_zone_s: _ZoneOffset = 0  # with which the client wrote the time
     created_ms: TimeMs = 0
     legacy_type: str = ""  # "client" or "management" for a token of the old endpoints
     rules: str = ""  # of a legacy token, in the old syntax

@@ -83,23 +83,29 @@ _UNDELETABLE: Final = rejections("… not permitted…", "Accessor ID is missing
 
 
 @reader(type="string", format="date-time")
-def _time_ms(value: Any, path: str) -> int:
+def _expiry(value: Any, path: str) -> dict[str, int]:
+    """The fields of a token for a time. Terraform replaces a token whose zone has changed."""
     if text(value, path) == NO_TIME:
-        return 0
+        return {}
     try:
-        since = datetime.fromisoformat(value) - datetime.fromtimestamp(0, UTC)
+        time = datetime.fromisoformat(value)
+        since = time - datetime.fromtimestamp(0, UTC)
     except (ValueError, TypeError):  # the second for a time without a zone
         raise BodyError(f"{path} must be a time such as 2030-01-31T12:00:00Z") from None
-    return max(1, since // timedelta(milliseconds=1))  # 0 would mean "never"
+    return {
+        "expires_ms": max(1, since // timedelta(milliseconds=1)),  # 0 would mean "never"
+        "expires_zone_s": int((time.utcoffset() or timedelta()) / timedelta(minutes=1)) * 60,
+    }
 
 
 # Clients send back what they have read. The hash, the creation time and the indexes are ignored.
 _FIELDS: Final = fields_of(
     Token,
     "expires_ms",
+    "expires_zone_s",
     "created_ms",
     "legacy_type",
-    expiration_time=_time_ms,
+    expiration_time=_expiry,
     expiration_ttl=duration,
     create_time=text,
     hash=text,
@@ -119,7 +125,7 @@ _SET: Final[Parts] = (
 async def set_token(request: ApiRequest) -> TokenObject:
     """Replace the description and the rights of a token."""
     given = await read_body(request, _FIELDS, "ACLToken", _BAD_BODY)
-    token = msgspec.convert({**given, "expires_ms": given.get("expiration_time", 0)}, Token)
+    token = msgspec.convert(given | given.get("expiration_time", {}), Token)
     if token.local:  # only a global token may ignore an unknown datacenter
         request = in_datacenter(request, KNOWN_DATACENTER.of(request))
     command = _command(ACCESSOR.text_of(request), token, given.get("expiration_ttl", 0))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from datetime import UTC, datetime
+from datetime import datetime, timedelta, timezone
 from typing import Any, Final
 
 from msgspec import UNSET, UnsetType, field
@@ -79,7 +79,9 @@ class RoleObject(_Holder, frozen=True):
     pass
 
 
-@derived_from(Token, "legacy_type", expires_ms="ExpirationTime", created_ms="CreateTime")
+@derived_from(
+    Token, "legacy_type", "expires_zone_s", expires_ms="ExpirationTime", created_ms="CreateTime"
+)
 class TokenObject(_Holder, frozen=True):
     secret_id: str | UnsetType
     name: str | UnsetType
@@ -137,7 +139,7 @@ def token_view(token: Token) -> TokenObject:
         name=token.name or UNSET,
         roles=list(map(AclLinkObject.of, token.roles)) or UNSET,
         auth_method=token.auth_method or UNSET,
-        expires_ms=time_text(token.expires_ms) if token.expires_ms else UNSET,
+        expires_ms=time_text(token.expires_ms, token.expires_zone_s) if token.expires_ms else UNSET,
         created_ms=time_text(token.created_ms),
         rules=token.rules or UNSET,
         legacy=UNSET,
@@ -171,12 +173,13 @@ def variables_view(variables: TemplateVariables | None) -> TemplateVariablesObje
     return UNSET if variables is None else TemplateVariablesObject.of(variables)
 
 
-def time_text(time_ms: int) -> str:
+def time_text(time_ms: int, zone_s: int = 0) -> str:
     """The time in RFC 3339. 0 means that it is not set."""
     if not time_ms:
         return NO_TIME
     fraction = f".{time_ms % 1000:03}".rstrip(".0")
-    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}{fraction}Z"
+    text = datetime.fromtimestamp(time_ms // 1000, timezone(timedelta(seconds=zone_s))).isoformat()
+    return f"{text[:19]}{fraction}{text[19:] if zone_s else 'Z'}"
 
 
 def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:

@@ -22,7 +22,8 @@ from msgspec.structs import replace
 
 from registry.acl.rights import Rights
 from registry.errors import PermissionDenied
-from registry.state.base import Command, Query, Transaction, max_index
+from registry.state.base import LATER_FIELDS_LEVEL, Command, Query, Transaction, max_index
+from registry.state.level import has_level
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -214,6 +215,8 @@ def first_to_expire(reader: Reader) -> Token | None:
 
 def save_token(tx: Transaction, token: Token) -> Token:
     """Store a valid token, and return it with its indexes."""
+    if token.expires_zone_s and not has_level(tx, LATER_FIELDS_LEVEL):
+        token = replace(token, expires_zone_s=0)  # as on older servers
     token = tx.with_indexes(token, remove_token(tx, token.accessor_id))
     pointer = _Pointer(token.accessor_id.lower())
     TOKENS.put(tx, token, pointer.id)
@@ -269,7 +272,9 @@ def with_current_links(reader: Reader, token: Token) -> Token:
 
 def canonical_bytes(record: Token | Policy | AclRole) -> bytes:
     """The same bytes in each version. A struct with over 15 fields would get a longer header."""
-    return msgspec.msgpack.encode(msgspec.to_builtins(record))
+    fields = msgspec.to_builtins(record)
+    fields.pop("expires_zone_s", None)  # older datacenters drop it, and it never changes
+    return msgspec.msgpack.encode(fields)
 
 
 def content_hash(record: Token | Policy | AclRole) -> bytes:

@@ -172,7 +172,14 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
             return Refused(f"Cannot change AuthMethod of {accessor}")
         if self.ttl_ns or token.expires_ms not in (0, known.expires_ms):
             return Refused(f"Cannot change expiration time of {accessor}")
-        fixed = ("accessor_id", "secret_id", "auth_method", "expires_ms", "created_ms")
+        fixed = (
+            "accessor_id",
+            "secret_id",
+            "auth_method",
+            "expires_ms",
+            "expires_zone_s",
+            "created_ms",
+        )
         return _save_valid(tx, replace(token, **{name: getattr(known, name) for name in fixed}))
 
 

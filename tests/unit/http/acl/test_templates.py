@@ -95,11 +95,15 @@ async def test_a_token_reads_back_as_it_was_written(agent: InProcessAgent) -> No
         ],
         "NodeIdentities": [{"NodeName": name, "Datacenter": "dc1"} for name in "zy"],
         "TemplatedPolicies": [templated("service", "listed"), {"TemplateName": "builtin/dns"}],
-        "ExpirationTime": "2200-01-01T00:00:00Z",
+        "ExpirationTime": "2200-01-01T00:00:00.5-03:30",
     }
     token = await new_token(agent, **written)
     assert token | written == token
     assert (await send(agent, "GET tokens?servicename=listed")).json() == [token]
+    updated = await send(
+        agent, f"PUT token/{token['AccessorID']}", **written | {"ExpirationTime": None}
+    )
+    assert updated.json()["ExpirationTime"] == written["ExpirationTime"]
     clone = (await send(agent, f"PUT token/{token['AccessorID']}/clone", Description="")).json()
     assert clone | written == clone
 
