@@ -28,8 +28,9 @@ class Issuer:
         #: The `Config` of an auth method that trusts this issuer.
         self.config = {"JWTValidationPubKeys": [self.pem], "ClaimMappings": {"sub": "name"}}
 
-    def token(self, subject: str = "web", **header: Any) -> str:
+    def token(self, subject: str = "web", issuer: str = "", **header: Any) -> str:
         """A JWT that is valid for an hour."""
         now_s = int(time.time())
         claims = {"sub": subject, "iat": now_s, "exp": now_s + 3600}
+        claims |= {"iss": issuer} if issuer else {}
         return jwt.encode(claims, self._key, self._algorithm, header)

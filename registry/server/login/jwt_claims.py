@@ -55,6 +55,8 @@ def _time_error(token: _Registered, settings: JwtSettings, now_s: float) -> str 
 def _party_error(token: _Registered, settings: JwtSettings) -> str | None:
     if settings.bound_issuer and token.iss != settings.bound_issuer:
         return "iss claim does not match the bound issuer"
+    if settings.discovery_url and token.iss != settings.discovery_url:
+        return "iss claim does not match the OIDCDiscoveryURL"
     audiences = {token.aud} if isinstance(token.aud, str) else set(token.aud)
     # A token for another recipient is rejected even if the method names no audience (4.1.3).
     if (audiences or settings.bound_audiences) and audiences.isdisjoint(settings.bound_audiences):

@@ -10,6 +10,9 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+import msgspec
 
 from registry.hooks import LoginRefused
 from registry.server.login.jwt_keys import IssuerKey, keys_of_jwks
@@ -32,12 +35,12 @@ DOCUMENT_BYTES_MAX: Final = 512 << 10
 _fetchers = ThreadPoolExecutor(8, thread_name_prefix="jwks")
 
 
-def trust(ca_cert: str) -> ssl.SSLContext:
+def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
     """Trust only these authorities, or with "" those of the system. Raises `ValueError`."""
     try:
         return ssl.create_default_context(cadata=ca_cert or None)
     except (ssl.SSLError, TypeError, ValueError):
-        raise ValueError("'JWKSCACert' is not a certificate in PEM format") from None
+        raise ValueError(f"'{field}' is not a certificate in PEM format") from None
 
 
 class RemoteKeySet:
@@ -67,7 +70,7 @@ class RemoteKeySet:
     def _renew(self) -> None:
         """Runs in a thread, with an event loop that limits the time of the whole request."""
         try:
-            self._keys = keys_of_jwks(asyncio.run(self._fetch()))
+            self._keys = keys_of_jwks(asyncio.run(self._fetch_keys()))
             self._fetched_s = self._clock()
         except ValueError as problem:
             logger.warning(
@@ -76,7 +79,10 @@ class RemoteKeySet:
         finally:
             self._tried_s = self._clock()
 
-    async def _fetch(self) -> bytes:
+    async def _fetch_keys(self) -> bytes:
+        return await self._fetch(self._url)
+
+    async def _fetch(self, url: str) -> bytes:
         import httpx
 
         # Without compression, the limit on the size also limits the memory.
@@ -85,13 +91,34 @@ class RemoteKeySet:
             async with (
                 httpx.AsyncClient(verify=trust(self._ca_cert), trust_env=False) as client,
                 asyncio.timeout(FETCH_LIMIT_S),
-                client.stream("GET", self._url, headers=headers) as answer,
+                client.stream("GET", url, headers=headers) as answer,
             ):
                 return await _document(answer)
         except httpx.InvalidURL:
             raise ValueError(INVALID_URL) from None
         except (httpx.HTTPError, OSError) as problem:
             raise ValueError(str(problem) or type(problem).__name__) from problem
+
+
+class _Provider(msgspec.Struct):
+    issuer: str
+    jwks_uri: str
+
+
+class DiscoveredKeySet(RemoteKeySet):
+    """The keys of the issuer with this URL (OpenID Connect Discovery 1.0, section 4)."""
+
+    async def _fetch_keys(self) -> bytes:
+        document = await self._fetch(f"{self._url.rstrip('/')}/.well-known/openid-configuration")
+        try:
+            provider = msgspec.json.decode(document, type=_Provider)
+        except (msgspec.MsgspecError, RecursionError) as error:
+            raise ValueError(f"invalid discovery document: {error}") from None
+        if provider.issuer != self._url:
+            raise ValueError("the discovery document names another issuer than OIDCDiscoveryURL")
+        if not provider.jwks_uri.startswith(("https://", f"{urlsplit(self._url).scheme}://")):
+            raise ValueError("the jwks_uri of the discovery document must start with https://")
+        return await self._fetch(provider.jwks_uri)
 
 
 async def _document(answer: httpx.Response) -> bytes:

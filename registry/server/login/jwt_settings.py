@@ -77,19 +77,22 @@ def _validate_key_source(settings: JwtSettings) -> None:
             "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set "
             'for type "jwt"'
         )
-    if settings.discovery_url or settings.discovery_ca_cert:
-        raise ValueError("'OIDCDiscoveryURL' is not supported: set 'JWKSURL' to the jwks_uri")
     if len(settings.public_keys) > KEYS_MAX:
         raise ValueError(f"'JWTValidationPubKeys' has more than {KEYS_MAX} keys")
+    _validate_url("JWKS", settings.jwks_url, settings.jwks_ca_cert)
+    _validate_url("OIDCDiscovery", settings.discovery_url, settings.discovery_ca_cert)
+
+
+def _validate_url(source: str, text: str, ca_cert: str) -> None:
     try:
-        url = urlsplit(settings.jwks_url)
+        url = urlsplit(text)
         is_usable = url.scheme in ("http", "https") and url.hostname and url.port != 0
     except ValueError:
-        raise ValueError(f"'JWKSURL' is an {INVALID_URL}") from None
-    if settings.jwks_url and not is_usable:
-        raise ValueError("'JWKSURL' must be an http:// or https:// URL")
-    if settings.jwks_ca_cert and url.scheme != "https":
-        raise ValueError("'JWKSCACert' needs a 'JWKSURL' with https://")
+        raise ValueError(f"'{source}URL' is an {INVALID_URL}") from None
+    if text and not is_usable:
+        raise ValueError(f"'{source}URL' must be an http:// or https:// URL")
+    if ca_cert and url.scheme != "https":
+        raise ValueError(f"'{source}CACert' needs a '{source}URL' with https://")
 
 
 def _validate_mappings(title: str, mappings: Mapping[str, str]) -> None:

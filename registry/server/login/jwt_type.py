@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from registry.hooks import LoginClaims, LoginRefused
 from registry.server.login.jwt_claims import accepted_claims
-from registry.server.login.jwt_key_sets import RemoteKeySet, trust
+from registry.server.login.jwt_key_sets import DiscoveredKeySet, RemoteKeySet, trust
 from registry.server.login.jwt_keys import IssuerKey, keys_of_pems, signed_payload
 from registry.server.login.jwt_settings import ALGORITHMS, JwtSettings, read_settings
 
@@ -23,12 +23,15 @@ class JwtLogin:
 
     def __init__(self) -> None:
         self._key_set = lru_cache(KEY_SETS_MAX)(RemoteKeySet)
+        self._discovered_key_set = lru_cache(KEY_SETS_MAX)(DiscoveredKeySet)
 
     async def value_names(self, config: Mapping[str, Any]) -> list[str]:
         settings = read_settings(config)
         await asyncio.to_thread(keys_of_pems, settings.public_keys)
         if settings.jwks_ca_cert:
             await asyncio.to_thread(trust, settings.jwks_ca_cert)
+        if settings.discovery_ca_cert:
+            await asyncio.to_thread(trust, settings.discovery_ca_cert, "OIDCDiscoveryCACert")
         return list(settings.claim_mappings.values())
 
     async def verify(self, config: Mapping[str, Any], token: str) -> LoginClaims:
@@ -45,8 +48,12 @@ class JwtLogin:
             allowed = settings.algorithms or ALGORITHMS
             return await asyncio.to_thread(signed_payload, token, keys, allowed)
 
-        if not settings.jwks_url:
+        if settings.public_keys:
             return await signed_by(await asyncio.to_thread(keys_of_pems, settings.public_keys))
-        remote = self._key_set(settings.jwks_url, settings.jwks_ca_cert)
+        remote = (
+            self._key_set(settings.jwks_url, settings.jwks_ca_cert)
+            if settings.jwks_url
+            else self._discovered_key_set(settings.discovery_url, settings.discovery_ca_cert)
+        )
         # If no known key fits, the issuer may have added one.
         return await signed_by(remote.known()) or await signed_by(await remote.refreshed())

@@ -129,7 +129,10 @@ def test_pointers_reach_nested_claims() -> None:
 @pytest.mark.parametrize(
     ("config", "reason"),
     [
-        ({"OIDCDiscoveryURL": "https://a"}, "'OIDCDiscoveryURL' is not supported"),
+        (
+            {"OIDCDiscoveryURL": "https://a", "OIDCDiscoveryCACert": "x"},
+            "'OIDCDiscoveryCACert' is not a cert",
+        ),
         ({"JWKSURL": "file:///etc/passwd"}, "must be an http"),
         ({"JWKSURL": "http://a:99999"}, "check its host and port"),
         ({"JWKSURL": "http://a", "JWKSCACert": "x"}, "with https"),
@@ -156,6 +159,19 @@ async def test_keys_rotate(server: Stub, monkeypatch: pytest.MonkeyPatch) -> Non
     assert await login.verify(config, STRANGER.token()) == WEB
     with pytest.raises(LoginRefused, match="no known key"):
         await login.verify(config, ISSUER.token())
+
+
+async def test_keys_are_discovered(server: Stub) -> None:
+    url = f"http://{server.address}/realm"
+    provider = {"issuer": url, "jwks_uri": publish(server, ISSUER.jwk)["JWKSURL"]}
+    config = {"OIDCDiscoveryURL": url, "ClaimMappings": {"sub": "name"}}
+    server.answer("GET /realm/.well-known/openid-configuration", provider)
+    assert await JwtLogin().verify(config, ISSUER.token(issuer=url)) == WEB
+    with pytest.raises(LoginRefused, match="iss claim does not match"):
+        await JwtLogin().verify(config, ISSUER.token(issuer=f"{url}2"))
+    server.answer("GET /realm/.well-known/openid-configuration", provider | {"issuer": "other"})
+    with pytest.raises(LoginRefused, match="no usable keys"):
+        await JwtLogin().verify(config, ISSUER.token(issuer=url))
 
 
 async def test_forged_tokens_do_not_flood_the_issuer(server: Stub) -> None:
