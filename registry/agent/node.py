@@ -45,6 +45,7 @@ from registry.agent.local.state import LocalState
 from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
+from registry.agent.process.systemd import Systemd
 from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
@@ -102,7 +103,13 @@ class FrontEnds(NamedTuple):
 class AgentNode:
     """One agent, from its configuration to its end."""
 
-    def __init__(self, startup: AgentStartup, front_ends: FrontEnds, tap: LogTap) -> None:
+    def __init__(
+        self,
+        startup: AgentStartup,
+        front_ends: FrontEnds,
+        tap: LogTap,
+        systemd: Systemd | None = None,
+    ) -> None:
         """Read or create the id of this node; a server opens its store for this.
 
         `run` closes the store. Raises `ConfigError` and `StorageError`.
@@ -112,6 +119,7 @@ class AgentNode:
         self.plugins = plugins = startup.plugins
         self._front_ends = front_ends
         self._tap = tap
+        self._systemd = systemd or Systemd()
         self._metrics = Metrics.from_config(config)
         declare_well_known(config, self._metrics)
         plugins.count_in(self._metrics)
@@ -146,6 +154,7 @@ class AgentNode:
         cluster."""
         if not self._stopping.is_set():
             logger.info("Gracefully shutting down agent: reason=%s", reason)
+            self._systemd.stopping()
             self._leaving = leave
             self._stopping.set()
 
@@ -159,12 +168,14 @@ class AgentNode:
         try:
             async with task_group() as group:
                 tasks = [
+                    group.create_task(self._systemd.run()),
                     group.create_task(self._run_role(role)),
                     group.create_task(self._end_on_failure()),
                 ]
                 async with self._agent(role) as reloader:
                     reloading = group.create_task(reloader.run(self.reload_wanted))
                     self.running.set()
+                    self._systemd.ready()
                     await self._stopping.wait()
                     reloading.cancel()
                 for task in tasks:
@@ -312,7 +323,7 @@ class AgentNode:
         facts = agent_facts(lambda: facade.config, self.node_id, self.data_dir, facade.resolver)
         lifecycle = Lifecycle(self.plugins, facts)
         reloader: Reloader = Reloader(
-            self._startup, facade, sync, watches, lifecycle, on_config, on_plugins
+            self._startup, facade, sync, watches, lifecycle, self._systemd, on_config, on_plugins
         )
         await local.start(loaded.services, loaded.checks)
         await pools.start()

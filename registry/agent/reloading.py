@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.process.logs import set_level
 from registry.agent.process.startup import AgentStartup
+from registry.agent.process.systemd import Systemd
 from registry.agent.watches.runner import Watches
 from registry.config.files import edits
 from registry.config.loading import (
@@ -49,6 +50,7 @@ class Reloader:
         sync: AntiEntropy,
         watches: Watches,
         lifecycle: Lifecycle,
+        systemd: Systemd,
         on_config: Callable[[], None],
         on_plugins: Callable[[], None],
     ) -> None:
@@ -58,6 +60,7 @@ class Reloader:
         self._sync = sync
         self._watches = watches
         self._lifecycle = lifecycle
+        self._systemd = systemd
         self._on_config, self._on_plugins = on_config, on_plugins
         self._plugin_generation = self._plugins.generation
         self._reloading = asyncio.Lock()
@@ -95,29 +98,33 @@ class Reloader:
         Raises `ConfigError` that names file, line and key; then nothing has changed.
         """
         async with self._reloading:
-            before = self._plugins.settings
-            try:
-                new = await asyncio.to_thread(self._read, only_if_changed)
-                report = plan_reload(self.loaded, new)
-                if only_if_changed and not report.items:
-                    return report
-                for warning in new.warnings:
-                    logger.warning("%s", warning)
-                await self._configure_plugins(new.plugin_settings)
-                await self._apply(new, all_parts=not only_if_changed)
-            except BaseException:
-                await self._configure_plugins(before)
-                raise
-            after = new.plugin_settings
-            if changed := {name for name in after if after[name] != before.get(name)}:
-                await self._lifecycle.settings_changed(changed)
-            report = replace(report, items=(*report.items, *self._plugins_needing_restart()))
-            # Reports compare with the configuration that was read last, so that a change that needs
-            # a restart is reported once.
-            self.loaded = new
-            if (pending := self._needing_restart()) != self._facade.pending_restart:
-                self._facade.pending_restart = pending
-                self._facade.fields_changed()
+            with nullcontext() if only_if_changed else self._systemd.reloading():
+                return await self._reload(only_if_changed)
+
+    async def _reload(self, only_if_changed: bool) -> ReloadReport:
+        before = self._plugins.settings
+        try:
+            new = await asyncio.to_thread(self._read, only_if_changed)
+            report = plan_reload(self.loaded, new)
+            if only_if_changed and not report.items:
+                return report
+            for warning in new.warnings:
+                logger.warning("%s", warning)
+            await self._configure_plugins(new.plugin_settings)
+            await self._apply(new, all_parts=not only_if_changed)
+        except BaseException:
+            await self._configure_plugins(before)
+            raise
+        after = new.plugin_settings
+        if changed := {name for name in after if after[name] != before.get(name)}:
+            await self._lifecycle.settings_changed(changed)
+        report = replace(report, items=(*report.items, *self._plugins_needing_restart()))
+        # Reports compare with the configuration that was read last, so that a change that needs
+        # a restart is reported once.
+        self.loaded = new
+        if (pending := self._needing_restart()) != self._facade.pending_restart:
+            self._facade.pending_restart = pending
+            self._facade.fields_changed()
         for line in report.lines():
             logger.info("reload: %s", line)
         return report

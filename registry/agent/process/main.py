@@ -28,6 +28,7 @@ from registry.agent.process.ending import (
 )
 from registry.agent.process.signals import EarlySignals, handle_signals
 from registry.agent.process.startup import AgentStartup
+from registry.agent.process.systemd import Systemd
 from registry.background import SWITCH_INTERVAL_S
 from registry.errors import RegistryError, StorageError
 from registry.tasks import task_group
@@ -47,7 +48,7 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     tap = logs.LogTap()
     logs.configure(loaded.config, tap)
     signals.defers_stop = True
-    node = AgentNode(startup, front_ends, tap)
+    node = AgentNode(startup, front_ends, tap, Systemd.take_from(os.environ))
     logs.write_line(sys.stdout, start_banner(loaded.config, node.node_id))
     for warning in loaded.warnings:
         logger.warning("%s", warning)
