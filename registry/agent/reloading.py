@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from asyncio import sleep
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 
 import msgspec
@@ -32,6 +33,8 @@ from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport, plan_reload, reloaded_config
 from registry.errors import ConfigError, RegistryError
 from registry.plugins.lifecycle import Lifecycle
+from registry.server.standing_tasks import StandingTasks
+from registry.values.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
@@ -64,25 +67,42 @@ class Reloader:
         self._on_config, self._on_plugins = on_config, on_plugins
         self._plugin_generation = self._plugins.generation
         self._reloading = asyncio.Lock()
+        self._watching = StandingTasks(self._follow_edits)
+        self._edited = asyncio.Event()
         #: Hooks that wait for a restart, by plugin, as last reported.
         self._reported: dict[str, list[str]] = {}
 
     async def run(self, wanted: asyncio.Event) -> None:
         """Reload after each edit, and each time that `wanted` is set, until cancelled."""
+        self._watch_files()
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._follow_edits())
-            # The first step of that task starts the watching. This reload then finds edits made
-            # since the files were read at the start.
-            await asyncio.sleep(0)
-            await self._try_reload(only_if_changed=True)
+            group.create_task(self._watching.run())
+            group.create_task(self._reload_after_edits())
             while True:
                 await wanted.wait()
                 wanted.clear()
                 await self._try_reload(only_if_changed=False)
 
-    async def _follow_edits(self) -> None:
-        async for names in edits(self.loaded.paths, lambda: file_formats(self._plugins).keys()):
+    def _watch_files(self) -> None:
+        paths, certificates = self.loaded.watched, tuple(self.loaded.certificates)
+        files = ((), paths + certificates) if self._flags.config_format else (paths, certificates)
+        self._watching.replace({"files": files} if any(files) else {})
+
+    async def _follow_edits(self, files: tuple[Sequence[str], Sequence[str]]) -> None:
+        paths, any_suffix = files
+        # That reload finds the edits since the files were read. It runs after the first step below.
+        self._edited.set()
+        async for names in edits(paths, lambda: file_formats(self._plugins).keys(), any_suffix):
             logger.info("configuration was edited: files=[%s]", " ".join(sorted(names)))
+            self._edited.set()
+
+    async def _reload_after_edits(self) -> None:
+        while True:
+            await self._edited.wait()
+            if (config := self._facade.config).auto_reload_config:
+                # Files that belong together, like a certificate and its key, then change together.
+                await sleep(config.auto_reload_config_coalesce_interval_ns / SECOND)
+            self._edited.clear()
             await self._try_reload(only_if_changed=True)
 
     async def _try_reload(self, *, only_if_changed: bool) -> None:
@@ -94,8 +114,9 @@ class Reloader:
     async def reload(self, *, only_if_changed: bool = False) -> ReloadReport:
         """Read the configuration again and apply the changes that need no restart.
 
-        A requested reload also renews certificates; one after an edit (`only_if_changed`) does not.
-        Raises `ConfigError` that names file, line and key; then nothing has changed.
+        A requested reload also renews certificates; one after an edit (`only_if_changed`) only if
+        they are watched and have changed. Raises `ConfigError` that names file, line and key; then
+        nothing has changed.
         """
         async with self._reloading:
             with nullcontext() if only_if_changed else self._systemd.reloading():
@@ -106,12 +127,13 @@ class Reloader:
         try:
             new = await asyncio.to_thread(self._read, only_if_changed)
             report = plan_reload(self.loaded, new)
-            if only_if_changed and not report.items:
+            if only_if_changed and not report.items and new.watched == self.loaded.watched:
                 return report
             for warning in new.warnings:
                 logger.warning("%s", warning)
             await self._configure_plugins(new.plugin_settings)
-            await self._apply(new, all_parts=not only_if_changed)
+            is_renewal = new.certificates != self.loaded.certificates
+            await self._apply(new, all_parts=is_renewal or not only_if_changed)
         except BaseException:
             await self._configure_plugins(before)
             raise
@@ -122,6 +144,7 @@ class Reloader:
         # Reports compare with the configuration that was read last, so that a change that needs
         # a restart is reported once.
         self.loaded = new
+        self._watch_files()
         if (pending := self._needing_restart()) != self._facade.pending_restart:
             self._facade.pending_restart = pending
             self._facade.fields_changed()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +16,7 @@ from registry.config.decoding import Decoded, decode
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.mistakes import KeyProblem, Mistakes
+from registry.config.watched_paths import FileVersion, WatchedPaths, file_versions, watched_paths
 from registry.errors import ConfigError
 
 #: watchfiles looks at its list of reported changes this often, even in an idle agent. It reports
@@ -145,43 +147,37 @@ def _reason(error: OSError) -> str:
 
 
 async def edits(
-    paths: Sequence[str], suffixes: Callable[[], Collection[str]]
+    paths: Sequence[str], suffixes: Callable[[], Collection[str]], any_suffix: Sequence[str] = ()
 ) -> AsyncIterator[set[str]]:
-    """Yield the file names of each edit in `paths`. Ends at once if there is nothing to watch.
+    """Yield the file names of each edit in `paths` and `any_suffix`: files or directories.
 
-    `suffixes` returns the suffixes of all known formats; a reload may add some. The operating
-    system reports changes (through watchfiles). No edit after the first step of this generator is
-    missed.
+    In the directories of `paths`, only files with one of the `suffixes` count; a reload may add
+    some. The operating system reports changes (through watchfiles). No edit after the first step of
+    this generator is missed.
     """
-    files, directories = _existing(paths)
-    # A file is watched through its directory: editors replace a file instead of writing into it.
-    watched = sorted(directories | {path.parent for path in files})
-    if not watched:
-        return
 
-    def is_configuration(_change: object, name: str) -> bool:
-        path = Path(name)
-        # Kubernetes swaps all files of a volume by replacing a link whose name starts with "..".
-        return path in files or (
-            path.parent in directories and (path.suffix in suffixes() or path.name.startswith(".."))
-        )
+    def versions() -> set[FileVersion]:
+        found = [file_versions(path, suffixes()) for path in paths]
+        return set[FileVersion]().union(*found, *map(file_versions, any_suffix))
 
-    def versions() -> set[tuple[str, int, int]]:
-        found = set()
-        for path in files.union(*(directory.glob("*") for directory in directories)):
-            with suppress(OSError):
-                status = path.stat()
-                if is_configuration(None, str(path)):
-                    found.add((path.name, status.st_ctime_ns, status.st_size))
-        return found
+    def look() -> tuple[set[FileVersion], WatchedPaths]:
+        return versions(), watched_paths(paths, suffixes(), any_suffix)
 
-    before = versions()
-    watch = _Watch(lambda: {name for name, _, _ in before ^ versions()})
-    arguments = (watched, is_configuration)
-    threading.Thread(target=watch.run, args=arguments, name=_THREAD_NAME, daemon=True).start()
+    def start(before: set[FileVersion], watched: WatchedPaths) -> _Watch:
+        watch = _Watch(watched, suffixes, lambda: {path for path, *_ in before ^ versions()})
+        threading.Thread(target=watch.run, name=_THREAD_NAME, daemon=True).start()
+        return watch
+
+    watch = start(*look())
     try:
         while True:
-            yield await watch.next_edit()
+            changed = await watch.next_edit()
+            before, watched = await asyncio.to_thread(look)
+            # A link may lead elsewhere now, and a directory that was replaced needs a new watch.
+            if watched != watch.watched or not changed.isdisjoint(watched.places):
+                watch.is_stopped = True
+                watch = start(before, watched)
+            yield {path.name for path in changed}
     finally:
         watch.is_stopped = True
 
@@ -193,42 +189,52 @@ class _Watch:
     for its thread. `missed` returns the files that changed while the thread was starting.
     """
 
-    def __init__(self, missed: Callable[[], set[str]]) -> None:
+    def __init__(
+        self,
+        watched: WatchedPaths,
+        suffixes: Callable[[], Collection[str]],
+        missed: Callable[[], set[Path]],
+    ) -> None:
+        self.watched = watched
         self.is_stopped = False
-        self._missed: Callable[[], set[str]] | None = missed
+        self._suffixes = suffixes
+        self._missed: Callable[[], set[Path]] | None = missed
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()
-        self._names: set[str] = set()
+        self._paths: set[Path] = set()
         self._failure: Exception | None = None
 
-    async def next_edit(self) -> set[str]:
+    async def next_edit(self) -> set[Path]:
         await self._changed.wait()
         self._changed.clear()
         if self._failure is not None:
             raise self._failure
-        names, self._names = self._names, set()
-        return names
+        paths, self._paths = self._paths, set()
+        return paths
 
-    def _add(self, names: set[str]) -> None:
-        self._names |= names
+    def _add(self, paths: set[Path]) -> None:
+        self._paths |= paths
         self._changed.set()
 
     # In the thread
 
-    def run(self, directories: list[Path], accepts: Callable[[object, str], bool]) -> None:
+    def run(self) -> None:
         try:
             from watchfiles import watch  # late: an agent opens its port first
 
             for changes in watch(
-                *directories,
-                watch_filter=accepts,
+                *self.watched.places,
+                watch_filter=lambda _, name: self.watched.includes(Path(name), self._suffixes()),
                 debounce=DEBOUNCE_MS,
                 step=STEP_MS,
                 stop_event=self,
                 rust_timeout=0,
                 recursive=False,
             ):
-                self._report({Path(name).name for _, name in changes})
+                self._report({Path(name) for _, name in changes})
+        except FileNotFoundError:  # removed a moment ago; `edits` then starts a new watch
+            time.sleep(STEP_MS / 1000)
+            self._report(set(self.watched.places))
         except Exception as problem:
             self._failure = problem
             self._report(set())
@@ -236,13 +242,13 @@ class _Watch:
     def is_set(self) -> bool:
         """Whether to stop. watchfiles asks after each step, so it watches from the first call."""
         missed, self._missed = self._missed, None
-        if missed is not None and (names := missed()):
-            self._report(names)
+        if missed is not None and (paths := missed()):
+            self._report(paths)
         return self.is_stopped
 
-    def _report(self, names: set[str]) -> None:
+    def _report(self, paths: set[Path]) -> None:
         with suppress(RuntimeError):  # the event loop is closed
-            self._loop.call_soon_threadsafe(self._add, names)
+            self._loop.call_soon_threadsafe(self._add, paths)
 
 
 def wait_for_watching_threads() -> None:
@@ -250,10 +256,3 @@ def wait_for_watching_threads() -> None:
     for thread in threading.enumerate():
         if thread.name == _THREAD_NAME:
             thread.join(1.0)
-
-
-def _existing(paths: Sequence[str]) -> tuple[set[Path], set[Path]]:
-    """Return the files and the directories among `paths`, as absolute paths."""
-    existing = {Path(path).absolute() for path in paths if Path(path).exists()}
-    directories = {path for path in existing if path.is_dir()}
-    return existing - directories, directories

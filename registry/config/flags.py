@@ -87,6 +87,10 @@ AGENT_FLAGS = (
     ),
     _flag("alt-domain", "Second DNS domain to answer for."),
     _flag(
+        "auto-reload-config",
+        "Also reload when a certificate changes. With =false, no edit causes a reload.",
+    ),
+    _flag(
         "bind",
         "Address for the traffic of the cluster: one IP or a template. Default: 0.0.0.0.",
         "bind_addr",

@@ -42,8 +42,10 @@ from registry.config.merging import flattened, merged, overlaid
 from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
 from registry.config.rules import validate_host
 from registry.config.settling import HostFacts, settle
+from registry.config.tls import certificate_paths
 from registry.config.unsupported import no_effect_reason, refused_keys
 from registry.config.values import DEV, AgentConfig
+from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
@@ -74,6 +76,10 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     plugin_settings: dict[str, msgspec.Struct] = msgspec.field(default_factory=dict)
     #: What the sources say besides definitions. While it stays the same, `config` does too.
     keys_text: str = ""
+    #: The `paths` whose edits cause a reload: none with `auto_reload_config = false`.
+    watched: tuple[str, ...] = ()
+    #: With `auto_reload_config`, the versions of the certificates and keys, by configured path.
+    certificates: dict[str, frozenset[FileVersion]] = msgspec.field(default_factory=dict)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -162,6 +168,8 @@ def examine_flags(
         ignored=_ignored(sources),
         plugin_settings=plugin_settings,
         keys_text=_keys_text(sources),
+        watched=flags.paths if values.get("auto_reload_config", True) else (),
+        certificates=_certificate_versions(config) if is_settled else {},
     )
     loaded = _Definitions(loaded, plugins).read(sources, mistakes)
     return Examination(loaded, sources, mistakes, is_settled)
@@ -172,12 +180,14 @@ def reload_definitions(
 ) -> LoadedConfig | None:
     """Return `loaded` with the definitions that the files have now, and the same `config`.
 
-    Returns None if any other key has changed or is wrong; that needs `load_flags`. Raises
-    `ConfigError` for wrong definitions.
+    Returns None if a certificate or any other key has changed or is wrong; that needs `load_flags`.
+    Raises `ConfigError` for wrong definitions.
     """
     mistakes = Mistakes()
     sources = list(_sources(flags, file_formats(plugins), mistakes))
     if mistakes.found or _keys_text(sources) != loaded.keys_text:
+        return None
+    if _certificate_versions(loaded.config) != loaded.certificates:
         return None
     loaded = _Definitions(loaded, plugins).read(sources, mistakes)
     mistakes.raise_any()
@@ -242,6 +252,11 @@ def _sources(
 def _dev_source() -> ConfigSource:
     """The keys of `-dev`. They are constants, so they are valid and need to be read only once."""
     return read_source(_DEV, "", DEV, Mistakes())
+
+
+def _certificate_versions(config: AgentConfig) -> dict[str, frozenset[FileVersion]]:
+    paths = certificate_paths(config) if config.auto_reload_config else []
+    return {path: file_versions(path) for path in paths}
 
 
 def _keys_text(sources: Sequence[ConfigSource]) -> str:

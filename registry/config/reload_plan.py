@@ -20,7 +20,7 @@ from registry.config.values import AgentConfig
 from registry.urls import with_shown_urls
 from registry.values.durations import format_duration
 
-ItemKind = Literal["service", "check", "watch", "key", "plugin"]
+ItemKind = Literal["service", "check", "watch", "key", "file", "plugin"]
 ItemChange = Literal["added", "changed", "removed"]
 ChangeOutcome = Literal["applied", "needs restart", "ignored"]
 
@@ -45,7 +45,7 @@ class ReloadItem(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 class ReloadReport(msgspec.Struct, frozen=True):
-    """All differences: services, checks, watches, keys, plugins; each group sorted by name."""
+    """All differences: services, checks, watches, keys, files, plugins; each sorted by name."""
 
     items: tuple[ReloadItem, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -69,6 +69,7 @@ def plan_reload(old: LoadedConfig, new: LoadedConfig) -> ReloadReport:
     if old.config != new.config:
         items += _keys(_leaves(old.config), _leaves(new.config))
     items += _differences("key", old.ignored, new.ignored, "ignored")
+    items += _differences("file", old.certificates, new.certificates)
     return ReloadReport(tuple(items), new.warnings)
 
 

@@ -33,6 +33,13 @@ def listeners(config: AgentConfig) -> Iterator[tuple[str, ListenerTls]]:
     return ((f"tls.{name}", getattr(config.tls, name)) for name in LISTENERS)
 
 
+def certificate_paths(config: AgentConfig) -> list[str]:
+    """Return the files and directories with certificates and keys that the listeners use."""
+    both = [each for _, each in listeners(config)]
+    found = {path for x in both for path in (x.ca_file, x.ca_path, x.cert_file, x.key_file)}
+    return sorted(found - {""})
+
+
 def version_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
     """Yield each `tls_min_version` that names no version, with the error."""
     for path, settings in listeners(config):

@@ -377,6 +377,10 @@ class AgentConfig(Struct, frozen=True):
     advertise_addr_wan_ipv4: str = ""
     advertise_addr_wan_ipv6: str = ""
     auto_encrypt: Annotated[AutoEncrypt, flat("AutoEncrypt*")] = AutoEncrypt()
+    #: Whether changed certificates are read again. Edits of the configuration apply also without
+    #: this key, unless it is set to false.
+    auto_reload_config: Annotated[bool, RELOADS] = False
+    auto_reload_config_coalesce_interval_ns: int = SECOND
     audit: Audit = Audit()
     autopilot: Annotated[AutopilotConfig, flat("Autopilot*")] = AutopilotConfig()
     bind_addr: str = "0.0.0.0"

@@ -103,6 +103,9 @@ SAMPLES: dict[str, Any] = {
 
 #: Keys that are read later (for logs, responses or the exit), by the test that shows their effect.
 SHOWN_BY = {
+    "unit/agent/test_auto_reload.py::test_a_certificate_and_its_key_are_renewed_one_by_one": (
+        "auto_reload_config auto_reload_config_coalesce_interval"
+    ),
     "unit/agent/process/test_footprint.py::test_the_caches_of_the_store": "storage_cache_mb",
     "security/test_acl_datacenters.py::test_global_writes_go_to_the_primary_and_come_back": (
         "acl.enabled acl.default_policy acl.tokens.master acl.tokens.replication primary_datacenter"

@@ -16,7 +16,7 @@ OURS = {"plugin-dir", "storage-engine"}
 def test_all_flags_exist() -> None:
     names = [entry.flag.name for entry in AGENT_FLAGS]
     assert len(set(names)) == len(names)
-    assert len(set(names) - OURS) == 67
+    assert len(set(names) - OURS) == 68
 
 
 def example_of(convert: Any) -> str:

@@ -20,6 +20,7 @@ MANUAL = {
         acl_enforce_version_8 acl_master_token acl_replication_token acl_token acl_ttl
         advertise_addr advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan
         advertise_addr_wan_ipv4 advertise_addr_wan_ipv6 advertise_reconnect_timeout alt_domain
+        auto_reload_config auto_reload_config_coalesce_interval
         bind_addr bootstrap bootstrap_expect ca_file ca_path cert_file
         check_update_interval client_addr data_dir datacenter default_query_time
         disable_anonymous_signature disable_coordinates disable_host_node_id
@@ -106,7 +107,7 @@ MANUAL = {
     "unix_sockets.": "group mode user",
     "xds.": "update_max_per_second",
 }
-FLAGS = """advertise advertise-wan alt-domain bind bootstrap bootstrap-expect
+FLAGS = """advertise advertise-wan alt-domain auto-reload-config bind bootstrap bootstrap-expect
     check_output_max_size client config-dir config-file config-format data-dir datacenter
     default-query-time dev disable-host-node-id disable-keyring-file dns-port domain
     enable-local-script-checks enable-script-checks encrypt grpc-port hcl http-port https-port join

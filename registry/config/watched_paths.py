@@ -1,0 +1,105 @@
+"""Finds what the operating system must watch, so that each way to replace a file is noticed.
+
+A file changes when it is written, when another is renamed to it, or when a symbolic link on the way
+to it is replaced. Kubernetes replaces the link `..data`, and certbot the link of each certificate.
+So each link and the file itself are watched, through the directories that contain them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+#: Linux follows at most this many links in one path.
+_LINKS_MAX = 40
+
+#: The path of a file, and numbers that change with its content.
+FileVersion = tuple[Path, int, int, int]
+
+
+class WatchedPaths(msgspec.Struct, frozen=True):
+    """Real paths: none has a symbolic link before its last part."""
+
+    #: Links, files and directories whose change is an edit. They need not exist.
+    targets: frozenset[Path]
+    #: Directories in which a new file is an edit: if it has a known suffix, or in any case.
+    directories: frozenset[Path]
+    any_suffix_directories: frozenset[Path]
+    #: What to give to the operating system.
+    places: frozenset[Path]
+
+    def includes(self, path: Path, suffixes: Collection[str]) -> bool:
+        return (
+            path in self.targets
+            or path in self.places
+            or path.parent in self.any_suffix_directories
+            or (path.parent in self.directories and path.suffix in suffixes)
+        )
+
+
+def watched_paths(
+    paths: Collection[str], suffixes: Collection[str], any_suffix: Collection[str]
+) -> WatchedPaths:
+    """Return what to watch for these files and directories, as they are now."""
+    given = [*paths, *any_suffix]
+    files = [file for path in paths for file in _files(path, suffixes)]
+    files += [file for path in any_suffix for file in _files(path)]
+    links = [str(file) for file in files if os.path.islink(file)]
+    targets = frozenset(step for path in (*given, *links) for step in _steps(Path(path)))
+    directories = _directories(given)
+    places = directories | {_place(path) for path in targets - directories}
+    readable = frozenset(place for place in places if os.access(place, os.R_OK))
+    return WatchedPaths(targets, _directories(paths), _directories(any_suffix), readable)
+
+
+def file_versions(path: str, suffixes: Collection[str] | None = None) -> frozenset[FileVersion]:
+    """Return the version of the file at `path`, or of each file in that directory."""
+    found = set()
+    for file in _files(path, suffixes):
+        with suppress(OSError):
+            status = file.stat()
+            found.add((file, status.st_ino, status.st_ctime_ns, status.st_size))
+    return frozenset(found)
+
+
+def _files(path: str, suffixes: Collection[str] | None = None) -> list[Path]:
+    try:
+        return [
+            file for file in Path(path).iterdir() if suffixes is None or file.suffix in suffixes
+        ]
+    except OSError:
+        return [Path(path)]
+
+
+def _directories(paths: Iterable[str]) -> frozenset[Path]:
+    return frozenset(Path(os.path.realpath(path)) for path in paths if os.path.isdir(path))
+
+
+def _place(path: Path) -> Path:
+    """Return the directory of `path`, or `path` itself if that is closed like /etc/ssl/private."""
+    return path.parent if os.access(path.parent, os.R_OK) else path
+
+
+def _steps(path: Path) -> Iterator[Path]:
+    """Yield each link on the way to `path`, and then its real path or the first missing part."""
+    current, links = Path(), 0
+    remaining = list(reversed(path.absolute().parts))
+    while remaining:
+        part = remaining.pop()
+        current = current.parent if part == ".." else current / part
+        try:
+            target = current.readlink()
+        except OSError:
+            if os.path.exists(current):
+                continue
+            break
+        yield current
+        if (links := links + 1) > _LINKS_MAX:
+            return
+        current = current.parent
+        remaining += reversed(target.parts)
+    yield current
