@@ -21,7 +21,7 @@ MANUAL = {
         advertise_addr advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan
         advertise_addr_wan_ipv4 advertise_addr_wan_ipv6 advertise_reconnect_timeout alt_domain
         auto_reload_config auto_reload_config_coalesce_interval
-        bind_addr bootstrap bootstrap_expect ca_file ca_path cert_file
+        auto_reload_config bind_addr bootstrap bootstrap_expect ca_file ca_path cert_file
         check_update_interval client_addr data_dir datacenter default_query_time
         disable_anonymous_signature disable_coordinates disable_host_node_id
         disable_http_unprintable_char_filter disable_keyring_file disable_kv_key_validation
@@ -74,7 +74,7 @@ MANUAL = {
     "http_config.": """allow_write_http_from block_endpoints idle_timeout max_header_bytes
         read_header_timeout read_timeout response_headers use_cache write_timeout""",
     "limits.": """http_max_conns_per_client https_handshake_timeout kv_max_value_size
-        rpc_client_timeout
+        request_limits.mode request_limits.read_rate request_limits.write_rate rpc_client_timeout
         rpc_handshake_timeout rpc_max_burst rpc_max_conns_per_client rpc_rate txn_max_req_len""",
     "locality.": "region zone",
     "peering.": "enabled",
