@@ -55,6 +55,7 @@ from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from registry.values.recorder import NullRecorder
 from support.gossip_profiles import CONSUL_DEV
+from support.servers import until
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
@@ -63,6 +64,10 @@ QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
 class CountingMeter(NullRecorder):
     def __init__(self) -> None:
         self.counts: dict[str, float] = {}
+        self.sampled: set[str] = set()
+
+    def sample(self, name: str, value: float, **labels: str) -> None:
+        self.sampled.add(name)
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         self.counts[name] = self.counts.get(name, 0) + amount
@@ -384,9 +389,11 @@ async def test_joins_events_and_packets_are_counted() -> None:
     async with pair(meter=meter) as (alpha, beta):
         alpha.pool.user_event("deploy")
         await beta.until(lambda: UserEvent(1, "deploy") in beta.heard)
+        await until(lambda: {"memberlist.probeNode", "memberlist.pushPullNode"} <= meter.sampled)
     assert meter.counts["serf.member.join"] >= 2
     assert meter.counts["serf.events"] >= 1
-    assert meter.counts["memberlist.udp.sent"] > 0
+    for name in ("udp.sent", "udp.received", "tcp.accept", "tcp.connect", "tcp.sent", "msg.alive"):
+        assert meter.counts[f"memberlist.{name}"] > 0
 
 
 async def test_a_long_push_pull_is_merged_completely() -> None:

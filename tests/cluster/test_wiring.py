@@ -226,7 +226,7 @@ def test_rpc_calls_are_counted(cluster: AgentCluster) -> None:
     found = measured(leader)
     assert found["consul_rpc_accept_conn"] >= 2
     assert found["consul_rpc_request"] >= found["consul_rpc_query"] > 0
-    gauges = {re.sub(rf"^consul_{leader.name}_", "", name): each for name, each in found.items()}
+    gauges = {name.removeprefix("consul_"): each for name, each in found.items()}
     assert gauges["raft_applied_index"] == gauges["raft_last_index"] > 0
     assert gauges["autopilot_failure_tolerance"] in range(SPARE_SERVERS + 1)
     assert {"rpc_queries_blocking", "autopilot_healthy"} <= gauges.keys()

@@ -58,7 +58,8 @@ class StatsdSink:
                     self._warned_at_s = now_s()
                     text = "cannot send metrics, will try again: %s=%s error=%s"
                     logger.warning(text, self.key, self.address, str(error) or "timed out")
-                await asyncio.sleep(FLUSH_S)
+                # A lookup that has timed out still holds one of the resolver's few threads.
+                await asyncio.sleep(RESOLVE_S / 2 if isinstance(error, TimeoutError) else FLUSH_S)
 
     async def _connect(self) -> socket.socket:
         loop = asyncio.get_running_loop()

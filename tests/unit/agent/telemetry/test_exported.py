@@ -23,6 +23,7 @@ from registry.raft.shell.measuring import RaftMetrics
 from registry.server.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.holders import ROOT, agent_with_acl
+from support.servers import until
 
 
 async def scrape(agent: InProcessAgent) -> dict[str, float]:
@@ -138,6 +139,8 @@ async def test_the_gauges_follow_the_leadership(tmp_path: Path) -> None:
                 await shows(servers[0], {"server_isLeader": 0, "autopilot_healthy": 0})
         healthy = {"autopilot_healthy": 1, "autopilot_failure_tolerance": 1}
         (leader,) = [each for each in servers if (await shows(each, healthy))["server_isLeader"]]
+        samples, contact = leader.node._metrics.cumulative, ("consul.raft.leader.lastContact", ())
+        await until(lambda: samples()[2][contact].count > 0)
         (await leader.http.post("/v1/operator/raft/transfer-leader")).raise_for_status()
         former = await shows(leader, {"server_isLeader": 0, **healthy})
         assert former['memberlist_udp_received{network="lan"}'] > 0
