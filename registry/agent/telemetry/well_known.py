@@ -5,7 +5,6 @@ Without them `absent()` would fire, and `increase()` would miss the first electi
 
 from __future__ import annotations
 
-from registry import COMPATIBLE_VERSION
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.server.operations import TIMERS
@@ -32,7 +31,7 @@ _SERVER_TIMERS = """
 
 def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
     metrics.collectors.append(
-        lambda metrics: metrics.gauge("version", 1, version=COMPATIBLE_VERSION, pre_release="")
+        lambda metrics: metrics.gauge("version", 1, version=config.reported_version, pre_release="")
     )
     metrics.declare(_AGENT_COUNTERS.split())
     metrics.declare((), ("dns.domain_query", "dns.ptr_query"), node=config.node_name)

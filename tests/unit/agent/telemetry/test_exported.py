@@ -91,11 +91,14 @@ async def test_a_server_has_the_key_metrics_without_any_setting() -> None:
 
 async def test_the_settings_of_names_and_of_the_host() -> None:
     telemetry = {"disable_compat_1.9": True, "enable_host_metrics": True}
-    async with agent_in_process(config={"telemetry": telemetry}) as agent:
+    async with agent_in_process(
+        config={"telemetry": telemetry, "reported_version": "1.21.0"}
+    ) as agent:
         await agent.http.get("/v1/kv/a")
         size = {'host_disk_size{path="/"}': shutil.disk_usage("/").total}
         values = await shows(agent, {'api_http_count{method="GET",path="v1_kv_"}': 1, **size})
     assert "http_GET_v1_kv___count" not in values
+    assert values['version{pre_release="",version="1.21.0"}'] == 1
     assert 0 < values["host_memory_available"] < values["host_memory_total"]
     assert 0 <= values["host_cpu_total"] <= 100
 
