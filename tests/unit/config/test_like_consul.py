@@ -21,7 +21,7 @@ MANUAL = {
         advertise_addr advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan
         advertise_addr_wan_ipv4 advertise_addr_wan_ipv6 advertise_reconnect_timeout alt_domain
         auto_reload_config auto_reload_config_coalesce_interval
-        auto_reload_config bind_addr bootstrap bootstrap_expect ca_file ca_path cert_file
+        bind_addr bootstrap bootstrap_expect ca_file ca_path cert_file
         check_update_interval client_addr data_dir datacenter default_query_time
         disable_anonymous_signature disable_coordinates disable_host_node_id
         disable_http_unprintable_char_filter disable_keyring_file disable_kv_key_validation
