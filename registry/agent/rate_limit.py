@@ -22,6 +22,9 @@ logger = logging.getLogger("registry.server")
 
 T = TypeVar("T")
 
+#: As in Consul, a server admits the requests of this many seconds at once.
+BURST_S = 10
+
 
 class RateLimit:
     """Token bucket: `rate` requests per second and `burst` at once; a negative rate means no
@@ -55,7 +58,7 @@ class RateLimit:
 
 
 class RequestLimits:
-    """The limits of one server for reads and for writes. A burst may be as large as the rate."""
+    """The limits of one server for reads and for writes."""
 
     def __init__(
         self, config: RequestLimitsConfig, recorder: Recorder, clock: Callable[[], float]
@@ -70,7 +73,7 @@ class RequestLimits:
     def _use(self, config: RequestLimitsConfig) -> None:
         self._config = config
         self._reads, self._writes = (
-            RateLimit(rate, max(rate, 1) if rate > 0 else 0, self._clock)
+            RateLimit(rate, max(rate * BURST_S, 1) if rate > 0 else 0, self._clock)
             for rate in (config.read_rate, config.write_rate)
         )
 

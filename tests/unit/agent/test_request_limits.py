@@ -39,12 +39,12 @@ def test_reads_and_writes_have_their_own_rates() -> None:
     now_s = [0.0]
     config = RequestLimitsConfig("enforcing", read_rate=4, write_rate=0.5)
     limits = RequestLimits(config, Metrics(), lambda: now_s[0])
-    assert [passed(limits, each, 9) for each in (READ, WRITE, FactsCall())] == [4, 1, 9]
+    assert [passed(limits, each, 99) for each in (READ, WRITE, FactsCall())] == [40, 5, 99]
     limits.configure(config)  # a reload of other keys gives no new burst
     now_s[0] += 0.5
     assert [passed(limits, each, 9) for each in (READ, WRITE)] == [2, 0]
     now_s[0] += 100
-    assert [passed(limits, each, 9) for each in (READ, WRITE)] == [4, 1]
+    assert [passed(limits, each, 99) for each in (READ, WRITE)] == [40, 5]
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_reads_and_writes_have_their_own_rates() -> None:
 )
 def test_modes(mode: str, admitted: int, counted: int) -> None:
     metrics = Metrics(prefix="")
-    limits = RequestLimits(RequestLimitsConfig(mode, write_rate=1), metrics, lambda: 0.0)
+    limits = RequestLimits(RequestLimitsConfig(mode, write_rate=0.1), metrics, lambda: 0.0)
     assert passed(limits, WRITE, 3) == admitted
     labels = (("limit_type", "global/write"), ("op", "KVS.Apply"), ("mode", mode))
     row = metrics.cumulative()[1].get(("rpc.rate_limit.exceeded", labels))
