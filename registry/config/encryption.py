@@ -10,7 +10,7 @@ from pathlib import Path
 from registry.config.tls import listeners
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
-from registry.values.certificate_names import client_name_error, server_name
+from registry.values.certificate_names import client_name_error, covers, server_name
 
 _Errors = Iterator[tuple[str, str]]
 
@@ -55,7 +55,7 @@ def has_server_name(config: AgentConfig) -> bool:
         names = dns_names_of(Path(config.tls.internal_rpc.cert_file).read_text(errors="replace"))
     except (OSError, ValueError, Rejected):
         return False  # `registry.config.tls` reports an unusable file
-    return server_name(config.datacenter, config.domain) in names
+    return covers(names, server_name(config.datacenter, config.domain))
 
 
 def tls_errors(config: AgentConfig) -> _Errors:

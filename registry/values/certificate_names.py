@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 _LABEL = r"[A-Za-z0-9_-]{1,63}"
 _NAME_LENGTH_MAX = 253
@@ -11,6 +12,14 @@ _NAME_LENGTH_MAX = 253
 def server_name(datacenter: str, domain: str) -> str:
     """Return the name that only the certificates of a datacenter's servers have."""
     return f"server.{datacenter}.{domain.strip('.')}".lower()
+
+
+def covers(names: Collection[str], host: str) -> bool:
+    """Return whether a certificate with these names is for `host`; all are in lower case.
+
+    A wildcard stands for the whole first label, and for nothing else (RFC 9525, section 6.3).
+    """
+    return host in names or f"*.{host.partition('.')[2]}" in names
 
 
 def dns_name_error(name: str) -> str | None:

@@ -15,7 +15,7 @@ from registry.rpc.encryption.key_layer import MARK, KeyLayer
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.rpc.stream import Hello, Side
-from registry.values.certificate_names import server_name
+from registry.values.certificate_names import covers, server_name
 
 _PURPOSES = {purpose.value: purpose for purpose in TlsPurpose}
 
@@ -91,7 +91,9 @@ class AcceptingChannel(Channel):
         is_client = self._purpose in (TlsPurpose.APPLYING, TlsPurpose.ISSUED)
         names = () if self._tls is None or is_client else self._tls.peer_names
         # A server that relays a call to another datacenter sends no server id.
-        is_server = bool(hello.server_id) and server_name(rules.datacenter, rules.domain) in names
+        is_server = bool(hello.server_id) and covers(
+            names, server_name(rules.datacenter, rules.domain)
+        )
         return Caller(
             hello,
             host,

@@ -7,6 +7,7 @@ import ssl
 from typing import Any
 
 from registry.errors import RemoteProtocolError
+from registry.values.certificate_names import covers
 
 #: The most plain text in one record of TLS.
 _RECORD_BYTES_MAX = 16 << 10
@@ -73,8 +74,7 @@ class TlsLayer:
             names = certificate.get("subjectAltName", ())
             self.peer_names = frozenset(name.lower() for kind, name in names if kind == "DNS")
             self.expires_at = ssl.cert_time_to_seconds(certificate["notAfter"])
-        # Compared exactly: a wildcard that was meant for client agents must not name a server.
-        if self._expected_name and self._expected_name not in self.peer_names:
+        if self._expected_name and not covers(self.peer_names, self._expected_name):
             raise RemoteProtocolError(f"its certificate is not for {self._expected_name}")
         self._is_open = True
 

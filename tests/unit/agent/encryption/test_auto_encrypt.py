@@ -117,7 +117,7 @@ async def test_an_applicant_needs_node_write_and_can_do_nothing_else(
         for target, node in ((connection, "web"), (as_web, "other")):
             with pytest.raises(PermissionDenied):
                 await application(node).send(target)
-        for name in ("server.dc1.consul", "SERVER.dc2.consul", "*.dc1.consul"):
+        for name in ("server.dc1.consul", "SERVER.dc2.consul", "*.dc1.consul", "*.DC2.Consul"):
             with pytest.raises(Rejected, match="a name of servers"):
                 await application("web", name).send(as_web)
         for target in (connection, with_token(connection, "root")):
@@ -128,15 +128,16 @@ async def test_an_applicant_needs_node_write_and_can_do_nothing_else(
             await connected(server, applying).__aenter__()
 
 
+@pytest.mark.parametrize("name", ["server.dc1.consul", "*.dc1.consul"])
 async def test_even_the_key_of_the_issuing_authority_makes_no_server(
-    authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    name: str, authority: FileAuthority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stolen, trust = FileAuthority(tmp_path / "stolen"), {"ca_file": str(authority.file)}
     monkeypatch.setattr(issuer, "new_key", lambda: stolen.key)
     async with agent_in_process(config=authority.issue() | ISSUING) as server:
         async with connected(server, dialling_for(TlsPurpose.APPLYING, trust)) as connection:
             stolen.file.write_text((await application("web").send(connection)).authority)
-        forged = stolen.issue("server.dc1.consul") | trust
+        forged = stolen.issue(name) | trust
         async with connected(server, dialling_for(TlsPurpose.ISSUED, forged)) as connection:
             await FactsCall().send(connection)
             with pytest.raises(Rejected, match="certificate of a server"):

@@ -82,7 +82,7 @@ async def test_only_the_certificate_of_a_server_allows_the_calls_of_servers(
         calls.CommandCall(hop=1, command=SetAutopilot(settings=AutopilotSettings())),
     ]
     async with agent_in_process(config=authority.issue() | {"verify_incoming": True}) as server:
-        for name in ("client.dc1.consul", "server.dc2.consul", "*.dc1.consul"):
+        for name in ("client.dc1.consul", "server.dc2.consul", "*.dc2.consul", "*.consul"):
             other = security_of(authority.issue(name))
             async with connected(server, other) as connection:
                 await calls.AutopilotCall().send(connection)
@@ -91,9 +91,22 @@ async def test_only_the_certificate_of_a_server_allows_the_calls_of_servers(
                         await call.send(calls.with_token(connection, "token"))
             with pytest.raises(Unreachable, match="certificate of a server"):
                 await connected(server, other, nonce="for raft").__aenter__()
-        async with connected(server, security_of(authority.issue())) as connection:
-            for call in of_servers:
-                await call.send(connection)
+        for name in ("server.dc1.consul", "*.dc1.consul"):
+            async with connected(server, security_of(authority.issue(name))) as connection:
+                for call in of_servers:
+                    await call.send(connection)
+
+
+async def test_a_server_with_a_wildcard_tells_servers_from_clients(
+    authority: FileAuthority,
+) -> None:
+    files = authority.issue("*.dc1.consul") | {"verify_incoming": True}
+    async with (
+        agent_in_process(config=files) as server,
+        connected(server, security_of(authority.issue("client.dc1.consul"))) as connection,
+    ):
+        with pytest.raises(Rejected, match="certificate of a server"):
+            await calls.PeersCall().send(connection)
 
 
 async def test_a_reload_replaces_certificate_and_authority(

@@ -82,8 +82,10 @@ async def test_a_dialler_verifies_the_server(authority: FileAuthority, tmp_path:
     assert "in the handshake" in await outcome(dialler, {})
     assert "TLS failed" in await outcome(dialler, FileAuthority(tmp_path / "other").issue())
     dialler |= {"verify_server_hostname": True}
-    assert await outcome(dialler, authority.issue()) == "encrypted"
-    for name in ("client.dc1.consul", "server.dc2.consul", "*.dc1.consul"):
+    for name in ("server.dc1.consul", "*.dc1.consul", "*.DC1.consul"):
+        assert await outcome(dialler, authority.issue(name)) == "encrypted"
+    wildcards = ("*.dc2.consul", "*.consul", "*.server.dc1.consul")
+    for name in ("client.dc1.consul", "server.dc2.consul", *wildcards):
         assert "not for server.dc1.consul" in await outcome(dialler, authority.issue(name))
 
 
