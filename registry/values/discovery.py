@@ -23,8 +23,11 @@ _HOW = 'write key=value, or key="value" with \\" and \\\\ for quotes and backsla
 
 
 def is_discovery(address: str) -> bool:
-    """Return whether a join address names a provider instead of an agent."""
-    return "provider=" in address
+    """Return whether a join address names a provider instead of an agent.
+
+    Any text that starts with `key=` counts, so that a misspelt one keeps its credentials hidden.
+    """
+    return "provider=" in address or re.match(r'\s*"?\w+"?\s*=', address) is not None
 
 
 def parse_discovery(text: str) -> tuple[str, dict[str, str]]:
