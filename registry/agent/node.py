@@ -289,7 +289,7 @@ class AgentNode:
             from registry.agent.access.resolver import TokenResolver  # late: keeps the start short
 
             facade.resolver = TokenResolver(
-                config, self.tokens, backend, self._metrics.count, reports=self._observe(role)
+                config, self.tokens, backend, self._metrics, reports=self._observe(role)
             )
             local.acting_as = lambda token: facade.acting_as(token or self.tokens.default)
             self.tokens.listeners.append(sync.trigger_full)

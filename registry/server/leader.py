@@ -43,6 +43,7 @@ from registry.state.sessions import (
 from registry.state.topics import ALL
 from registry.tasks import is_set_within, shielded, task_group
 from registry.values.durations import SECOND
+from registry.values.recorder import timed
 from registry.values.session import Session
 
 if TYPE_CHECKING:
@@ -75,6 +76,7 @@ class LeaderDuties:
         self.reconciler = Reconciler(
             facts, machine, server.propose, driver, lambda: server.pool, self.autopilot.act_soon
         )
+        self.reconciler.recorder = server.recorder
         network = server.network
         self._confirmation = Confirmation(
             network.hello, driver, network.addresses.connected_address, network.rpc.security
@@ -86,7 +88,7 @@ class LeaderDuties:
         self._leading = asyncio.Event()
         self._ended = asyncio.Event()  # set when this leadership ends; each has its own
         self.timers = SessionTimers(
-            lambda session_id: server.propose(SessionDestroy(id=session_id, reason="ttl")),
+            self._expire,
             time.monotonic,
             lambda session_id: len(held_keys(machine.reader, session_id, RELEASED_MAX)),
         )
@@ -129,6 +131,10 @@ class LeaderDuties:
             else:
                 self.timers.forget(command.id)
 
+    async def _expire(self, session_id: str) -> object:
+        with timed(self._server.recorder, "session_ttl.invalidate"):
+            return await self._server.propose(SessionDestroy(id=session_id, reason="ttl"))
+
     def _restart_timer(self, session_id: str) -> None:
         session = find_session(self._machine.reader, session_id)
         if isinstance(session, Session) and session.ttl_ns:
@@ -158,7 +164,8 @@ class LeaderDuties:
 
     async def _lead(self) -> None:
         self.autopilot.begin()
-        await self._server.driver.barrier()
+        with timed(self._server.recorder, "leader.barrier"):
+            await self._server.driver.barrier()
         await self._raise_level()  # first: without an identity, the pool may have foreign members
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_timers())

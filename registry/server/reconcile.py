@@ -51,6 +51,7 @@ from registry.storage.store import Reader
 from registry.tasks import is_set_within
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 from registry.values.members import Member, MemberStatus
+from registry.values.recorder import NullRecorder, Recorder, timed
 
 if TYPE_CHECKING:
     from registry.server.consensus import ClusterConsensus
@@ -306,6 +307,7 @@ class Reconciler:
     interval_s: float = PASS_INTERVAL_S
     retry_s: float = RETRY_S
     monotonic: Callable[[], float] = time.monotonic
+    recorder: Recorder = field(default_factory=NullRecorder)
 
     def __post_init__(self) -> None:
         self._events: dict[str, Member] = {}  # by name: the latest event of each member
@@ -342,7 +344,8 @@ class Reconciler:
         loop = asyncio.get_running_loop()
         try:
             while True:
-                is_done = await self.pass_over_all()
+                with timed(self.recorder, "leader.reconcile"):
+                    is_done = await self.pass_over_all()
                 next_pass = loop.time() + (self.interval_s if is_done else self.retry_s)
                 await self._handle_events(next_pass)
         finally:
@@ -367,7 +370,8 @@ class Reconciler:
         differences.
         """
         self._is_pass_due = False
-        await self.consensus.barrier()
+        with timed(self.recorder, "leader.barrier"):
+            await self.consensus.barrier()
         members = self.pool().members()
         is_done = True
         for position, member in enumerate(members):
@@ -395,6 +399,10 @@ class Reconciler:
 
     async def handle(self, member: Member) -> bool:
         """Make the changes that `member` needs. Returns False if they must be tried again."""
+        with timed(self.recorder, "leader.reconcileMember"):
+            return await self._handle(member)
+
+    async def _handle(self, member: Member) -> bool:
         try:
             if not await self._change_raft(member):
                 return False

@@ -149,7 +149,7 @@ class Server:
     ) -> None:
         """`network` is the network whose transport `driver` uses."""
         self._limit = limit
-        recorder = recorder or NullRecorder()
+        self.recorder = recorder = recorder or NullRecorder()
         self.settings = settings
         self.machine = machine
         self.driver = driver

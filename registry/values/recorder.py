@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 
@@ -18,6 +20,7 @@ class Recorder(Protocol):
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
     def sample(self, name: str, value: float, **labels: str) -> None: ...
+    def gauge(self, name: str, value: float, **labels: str) -> None: ...
     def counter(self, name: str, **labels: str) -> Adder: ...
     def timer(self, name: str, **labels: str) -> Adder: ...
 
@@ -38,3 +41,12 @@ class NullRecorder:
         return self
 
     timer = counter
+    gauge = sample
+
+
+@contextmanager
+def timed(recorder: Recorder, name: str, **labels: str) -> Iterator[None]:
+    """Sample the milliseconds that the block takes, unless it raises."""
+    began_s = time.perf_counter()
+    yield
+    recorder.sample(name, (time.perf_counter() - began_s) * 1000, **labels)

@@ -18,6 +18,7 @@ import asyncio
 import hmac
 import logging
 import math
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -34,6 +35,7 @@ from registry.server.standing_tasks import StandingTasks
 from registry.state.acl.grants import Grant, ResolveToken, rights_of
 from registry.state.base import ReadOptions
 from registry.values.durations import SECOND
+from registry.values.recorder import NullRecorder, Recorder
 
 if TYPE_CHECKING:
     from registry.agent.access.usage_reports import UsageReports
@@ -68,13 +70,15 @@ class TokenResolver:
         config: AgentConfig,
         tokens: AgentTokens,
         backend: Backend,
-        count: Callable[[str], None] = lambda name: None,
+        recorder: Recorder | None = None,
         clock: Clock | None = None,
         reports: UsageReports | None = None,
     ) -> None:
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
-        self._tokens, self._backend, self._count = tokens, backend, count
+        recorder = recorder or NullRecorder()
+        self._tokens, self._backend, self._count = tokens, backend, recorder.count
+        self._time_resolving = recorder.timer("acl.ResolveToken").add
         self._clock = clock or LoopClock()
         self._reports = reports
         self._master_rights = _master_rights(config.node_name)
@@ -98,6 +102,13 @@ class TokenResolver:
 
     async def rights(self, token: str) -> Rights:
         """Return the rights of a token; "" is anonymous. Raises `TokenNotFound`, `Overloaded`."""
+        began_s = time.perf_counter()
+        try:
+            return await self._resolve(token)
+        finally:
+            self._time_resolving((time.perf_counter() - began_s) * 1000)
+
+    async def _resolve(self, token: str) -> Rights:
         if self._is_master(token):
             return self._master_rights
         kept = self._kept.get(token)

@@ -39,6 +39,7 @@ class ServerGauges:
 
     def _set_consensus(self, metrics: Metrics) -> None:
         server, driver = self._server, self._server.driver
+        driver.set_gauges()
         metrics.gauge("server.isLeader", int(driver.is_leader))
         metrics.gauge("raft.last_index", driver.last_index)
         metrics.gauge("raft.applied_index", driver.applied_index)

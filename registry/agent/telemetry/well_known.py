@@ -22,10 +22,14 @@ _POOL_TIMERS = "memberlist.probeNode memberlist.pushPullNode"
 _SERVER_COUNTERS = """
     raft.apply raft.barrier raft.state.candidate raft.state.leader raft.state.follower
     rpc.accept_conn rpc.request rpc.request_error rpc.query rpc.cross-dc rpc.rate_limit.exceeded
+    raft.transition.heartbeat_timeout raft.transition.leader_lease_timeout
 """
 _SERVER_TIMERS = """
     raft.commitTime raft.fsm.apply raft.leader.dispatchLog raft.leader.lastContact
     raft.rpc.appendEntries.storeLogs raft.thread.main.saturation raft.thread.fsm.saturation
+    raft.rpc.installSnapshot raft.fsm.restore raft.fsm.snapshot raft.snapshot.persist
+    raft.snapshot.takeSnapshot leader.barrier leader.reconcile leader.reconcileMember
+    rpc.consistentRead session_ttl.invalidate
 """
 
 
@@ -39,6 +43,6 @@ def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
     for network in ("lan", "wan") if has_wan else ("lan",):
         metrics.declare(_POOL_COUNTERS.split(), _POOL_TIMERS.split(), network=network)
     if config.acl.enabled:
-        metrics.declare(("acl.token.cache_hit", "acl.token.cache_miss"))
+        metrics.declare(("acl.token.cache_hit", "acl.token.cache_miss"), ("acl.ResolveToken",))
     if config.server:
         metrics.declare(_SERVER_COUNTERS.split(), [*_SERVER_TIMERS.split(), *TIMERS.values()])

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 
 from registry.errors import Corrupt, StorageError
@@ -35,6 +36,7 @@ from registry.raft.messages import AnyMessage, SnapshotMeta, SnapshotReply
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.leader_snapshots import LeaderSnapshots, throttled
+from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.streaming import Receiving
 from registry.storage.store import Staged
@@ -165,6 +167,7 @@ class Compaction:
 
     async def _snapshot_received(self, meta: SnapshotMeta, sender: str) -> None:
         """Offer a complete and durable snapshot to the core, which installs it if needed."""
+        began_s = time.perf_counter()
         prepared: Staged | None = None
         if meta.index > self._core().commit_index:
             prepared = await asyncio.get_running_loop().run_in_executor(
@@ -182,6 +185,11 @@ class Compaction:
 
         self._inbox.submit(offer)
         await offered  # the step is over
+        if prepared is not None and self._installed == meta:
+            recorder, took_ms = self._parts.recorder, elapsed_ms(began_s)
+            recorder.gauge("raft.fsm.lastRestoreDuration", took_ms)
+            recorder.sample("raft.fsm.restore", took_ms)
+            recorder.sample("raft.rpc.installSnapshot", elapsed_ms(self.receiving.began_s))
         self._prepared = None
         if prepared is not None:
             await asyncio.get_running_loop().run_in_executor(self._parts.executor, prepared.discard)

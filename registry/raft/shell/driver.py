@@ -120,11 +120,21 @@ class RaftDriver:
         snapshots = FileSnapshots(snapshot_directory) if snapshot_directory else MemorySnapshots()
         # Salted with the id: servers with equal seeds must not time out together.
         rng = random.Random(f"{server_id} {(rng or random.Random()).getrandbits(64)}")
+        recorder = recorder or NullRecorder()
         parts = self._parts = ShellParts(
-            server_id, store, self._log, machine, snapshots, transport, settings, rng, open_log
+            server_id,
+            store,
+            self._log,
+            machine,
+            snapshots,
+            transport,
+            settings,
+            rng,
+            open_log,
+            recorder,
         )
         self._startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
-        self._metrics = metrics = RaftMetrics(recorder or NullRecorder())
+        self._metrics = metrics = RaftMetrics(recorder, self._log.first_index)
         self._inbox = Inbox(settings.messages_max)
         self._compaction = Compaction(parts, self._inbox, lambda: self._core, self._offer)
         self._commit = GroupCommit(parts, self._compaction, self._inbox.wake, metrics.time_sync)
@@ -269,6 +279,8 @@ class RaftDriver:
         if ready.now:
             self._transport.send(ready.now)
         self._commit.write(ready, self._core)
+        if ready.entries:
+            self._metrics.entry_times.written(ready.entries[0].index, time.perf_counter())
         if ready.snapshots_wanted:
             self._compaction.send_snapshots(ready.snapshots_wanted)
         if ready.committed:
@@ -292,7 +304,7 @@ class RaftDriver:
     def _apply_now(self, entries: Sequence[Entry]) -> None:
         committed_s = time.perf_counter()
         results = self._machine.apply(entries)
-        self._metrics.time_apply(elapsed_ms(committed_s))
+        self._metrics.applied(len(entries), elapsed_ms(committed_s))
         self._core.applied(entries[-1].index)
         self._proposals.answer(entries, results, self._core.leader_id, committed_s)
 
@@ -318,7 +330,7 @@ class RaftDriver:
             change.term,
             change.leader_id or "unknown",
         )
-        self._metrics.role_changed(change.role)
+        self._metrics.role_changed(change.role, change.reason)
         # The leader's other tasks stop before any request learns that leadership is lost (R-68).
         if not self._segments.is_founding:
             self.on_role_change(change)
@@ -447,7 +459,11 @@ class RaftDriver:
         if not self._is_serving:
             raise NotLeader(None)
         self._inbox.wake()
-        return self._reads.add(consistent=consistent)
+        read = self._reads.add(consistent=consistent)
+        if consistent:
+            began_s, sample = time.perf_counter(), self._metrics.time_consistent_read
+            read.add_done_callback(lambda _: sample(elapsed_ms(began_s)))
+        return read
 
     async def change_configuration(self, change: ConfigChange | Seal) -> None:
         """Make one membership change; returns once it is committed (R-41, R-42).
@@ -658,6 +674,10 @@ class RaftDriver:
                 return NEVER_MS
             self._contact_at_s = self._ticks.time_of(ticks)
         return int((self._clock() - self._contact_at_s) * 1000)
+
+    def set_gauges(self) -> None:
+        """Bring the recorder's gauges up to date. An idle server takes no step that could."""
+        self._metrics.set_gauges()
 
     def statistics(self) -> dict[str, str]:
         """The block "raft" of the agent's `Stats`, with the keys that the HTTP API uses."""

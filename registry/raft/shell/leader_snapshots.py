@@ -30,6 +30,7 @@ from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.snapshots import new_snapshot_id, write_snapshot
 from registry.raft.shell.streaming import Sending
+from registry.values.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 
@@ -165,12 +166,14 @@ class LeaderSnapshots:
                 term=term,
                 configuration=parts.log.configuration_at(index),
             )
-            return await self._write(meta)
+            with timed(parts.recorder, "raft.snapshot.takeSnapshot"):
+                return await self._write(meta)
 
     async def _write(self, meta: SnapshotMeta) -> SnapshotMeta:
         parts = self._parts
         in_use = frozenset(sending.meta.id for sending in self._sendings.values())
-        view = parts.store.snapshot()
+        with timed(parts.recorder, "raft.fsm.snapshot"):
+            view = parts.store.snapshot()
 
         def write() -> SnapshotMeta:
             chunks = throttled(parts.machine.dump(view), lambda: self._is_over)
@@ -181,7 +184,8 @@ class LeaderSnapshots:
         writing = parts.executor.submit(write)
         # A callback, because a cancelled task does not wait for the thread.
         writing.add_done_callback(lambda _: view.close())
-        return await asyncio.wrap_future(writing)
+        with timed(parts.recorder, "raft.snapshot.persist"):
+            return await asyncio.wrap_future(writing)
 
 
 def throttled(chunks: Iterable[bytes], is_over: Callable[[], bool]) -> Iterator[bytes]:

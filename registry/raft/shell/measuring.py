@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -21,19 +23,49 @@ def elapsed_ms(began_s: float) -> float:
     return (time.perf_counter() - began_s) * 1000
 
 
+class EntryTimes:
+    """When the entries of the log were written here, exact to `SAMPLE_S`.
+
+    Entries store no time, so those of an earlier run count as written at the start.
+    """
+
+    def __init__(self, started_s: float, first_index: Callable[[], int]) -> None:
+        self._first_index = first_index
+        self._marks = deque([(0, started_s)])  # the entries from this index on, and their time
+
+    def written(self, index: int, now_s: float) -> None:
+        while self._marks[-1][0] >= index and len(self._marks) > 1:
+            self._marks.pop()  # a new leader has replaced these entries
+        if now_s - self._marks[-1][1] >= SAMPLE_S:
+            self._marks.append((index, now_s))
+            self._forget_cut_entries()
+
+    def time_of_oldest(self) -> float:
+        self._forget_cut_entries()
+        return self._marks[0][1]
+
+    def _forget_cut_entries(self) -> None:
+        while len(self._marks) > 1 and self._marks[1][0] <= self._first_index():
+            self._marks.popleft()
+
+
 class RaftMetrics:
-    def __init__(self, recorder: Recorder) -> None:
+    def __init__(self, recorder: Recorder, first_index: Callable[[], int]) -> None:
         self._recorder = recorder
         self.count_command = recorder.counter("raft.apply").add
         self.count_barrier = recorder.counter("raft.barrier").add
         self.time_commit = recorder.timer("raft.commitTime").add
-        self.time_apply = recorder.timer("raft.fsm.apply").add
+        self.time_consistent_read = recorder.timer("rpc.consistentRead").add
+        self._time_apply = recorder.timer("raft.fsm.apply").add
         self._time_own_sync = recorder.timer("raft.leader.dispatchLog").add
         self._time_sync = recorder.timer("raft.rpc.appendEntries.storeLogs").add
         self._role = RaftRole.FOLLOWER
         self._sampled_at_s, self._cpu_s = time.perf_counter(), time.thread_time()
+        self.entry_times = EntryTimes(self._sampled_at_s, first_index)
+        self._last_batch = 0
+        recorder.gauge("raft.fsm.lastRestoreDuration", 0)
 
-    def role_changed(self, role: RaftRole) -> None:
+    def role_changed(self, role: RaftRole, reason: str) -> None:
         """Count an election once, whether or not its pre-vote and its vote are both reported."""
         before, self._role = self._role, role
         is_running = role in _CANDIDATES and before is not RaftRole.PRE_CANDIDATE
@@ -41,9 +73,23 @@ class RaftMetrics:
             self._recorder.count("raft.state.candidate")
         if role is not before and role not in _CANDIDATES:
             self._recorder.count(f"raft.state.{role.value}")
+        if reason == "timeout" and before is RaftRole.FOLLOWER and role in _CANDIDATES:
+            self._recorder.count("raft.transition.heartbeat_timeout")
+        elif reason == "no-quorum":
+            self._recorder.count("raft.transition.leader_lease_timeout")
+
+    def applied(self, entries: int, took_ms: float) -> None:
+        self._last_batch = entries
+        self._time_apply(took_ms)
 
     def time_sync(self, took_ms: float) -> None:
         (self._time_own_sync if self._role is RaftRole.LEADER else self._time_sync)(took_ms)
+
+    def set_gauges(self) -> None:
+        age_ms = elapsed_ms(self.entry_times.time_of_oldest())
+        leads, gauge = self._role is RaftRole.LEADER, self._recorder.gauge
+        gauge("raft.leader.oldestLogAge", age_ms if leads else math.nan)
+        gauge("raft.commitNumLogs", self._last_batch if leads else math.nan)
 
     def stepped(self, followers: Callable[[], Mapping[str, FollowerView]]) -> None:
         """Take the periodic samples if they are due. Heartbeats cause enough steps for that."""

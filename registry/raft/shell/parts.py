@@ -16,6 +16,7 @@ from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import SnapshotStore
 from registry.storage.store import Snapshot, Staged, Store
+from registry.values.recorder import NullRecorder, Recorder
 
 
 class Machine(Protocol):
@@ -93,6 +94,7 @@ class ShellParts:
     settings: RaftSettings
     rng: random.Random
     open_log: OpenLog = open_no_log
+    recorder: Recorder = field(default_factory=NullRecorder)
     #: Snapshots are written and read in this single thread, never on the event loop.
     executor: ThreadPoolExecutor = field(
         default_factory=lambda: ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 import zlib
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
@@ -120,6 +121,8 @@ class Receiving:
         self._chunks: asyncio.Queue[SnapshotChunk] = asyncio.Queue(_QUEUED_CHUNKS_MAX)
         self._incoming: IncomingSnapshot | None = None
         self._installing: SnapshotMeta | None = None
+        #: The `time.perf_counter` of the latest first chunk.
+        self.began_s = time.perf_counter()
 
     def accept(self, chunk: SnapshotChunk) -> None:
         """Queue a chunk, or drop it if the queue is full; the leader sends it again."""
@@ -144,6 +147,8 @@ class Receiving:
         loop = asyncio.get_running_loop()
         if zlib.crc32(chunk.data) != chunk.checksum:
             return  # damaged in transit; the leader sends it again
+        if chunk.offset == 0:
+            self.began_s = time.perf_counter()
         if not self.is_needed(chunk.meta):
             # The log already has these entries, perhaps from this very snapshot whose
             # acknowledgement was lost.

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.agent.telemetry.metrics import Metrics
 from registry.background import Pace
 from registry.errors import (
     Corrupt,
@@ -553,11 +554,11 @@ CUT_EARLY = RaftSettings(
 )
 
 
-def use_snapshot_files(trio: Trio, root: Path) -> None:
+def use_snapshot_files(trio: Trio, root: Path, **options: Any) -> None:
     """Let each server cut its log early, and keep its snapshots in its own folder."""
     trio.settings = CUT_EARLY
     for server_id in "abc":
-        trio.build(server_id, snapshot_directory=root / server_id)
+        trio.build(server_id, snapshot_directory=root / server_id, **options)
 
 
 async def leave_behind(trio: Trio) -> RaftDriver:
@@ -799,7 +800,8 @@ class TestThreeServers:
         self, trio: Trio, tmp_path: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         caplog.set_level("INFO", "registry.raft")
-        use_snapshot_files(trio, tmp_path)
+        metrics = Metrics(prefix="")
+        use_snapshot_files(trio, tmp_path, recorder=metrics)
         async with running(*trio.drivers.values()), asyncio.timeout(60):
             behind = await leave_behind(trio)
             leader = await trio.leader()
@@ -811,6 +813,12 @@ class TestThreeServers:
             # The snapshot's file is a second copy of the state, and not needed any more.
             await until(lambda: not list((tmp_path / behind.server_id).iterdir()))
             await (await trio.leader()).propose(b"more")
+        gauges, _, samples = metrics.cumulative()
+        took_ms = {name.removeprefix("raft."): row.total for (name, _), row in samples.items()}
+        assert took_ms["snapshot.takeSnapshot"] > took_ms["snapshot.persist"] > 0
+        assert took_ms["fsm.snapshot"] > 0
+        restored_ms = gauges["raft.fsm.lastRestoreDuration", ()]
+        assert took_ms["rpc.installSnapshot"] > took_ms["fsm.restore"] >= restored_ms > 0
 
     async def test_damaged_snapshot_files_are_replaced(
         self, trio: Trio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

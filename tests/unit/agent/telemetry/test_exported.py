@@ -19,7 +19,7 @@ from registry.http.endpoints import metrics as endpoints
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.shell.measuring import PoolMetrics
 from registry.raft.ready import RaftRole
-from registry.raft.shell.measuring import RaftMetrics
+from registry.raft.shell.measuring import EntryTimes, RaftMetrics
 from registry.server.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.holders import ROOT, agent_with_acl
@@ -87,6 +87,22 @@ async def test_a_server_has_the_key_metrics_without_any_setting() -> None:
         assert last[series] >= first[series] + 7
     for series in ("kvs_apply_sum", "raft_leader_dispatchLog_sum", "process_open_fds"):
         assert last[series] > 0
+
+
+async def test_the_work_of_a_leader_is_timed() -> None:
+    async with agent_with_acl(session_ttl_min="100ms") as agent:
+        agent.http.headers.update(ROOT)
+        await shows(agent, {"server_isLeader": 1, "raft_fsm_lastRestoreDuration": 0})
+        await agent.http.put("/v1/session/create", json={"TTL": "100ms", "Checks": []})
+        await agent.http.get("/v1/kv/a?consistent")
+        values = await shows(agent, {"session_ttl_invalidate_count": 1})
+        later = await scrape(agent)
+    for name in ("barrier", "reconcile", "reconcileMember"):
+        assert values[f"leader_{name}_sum"] > 0
+    assert values["rpc_consistentRead_sum"] > 0
+    assert values["raft_commitNumLogs"] >= 1
+    assert values["acl_ResolveToken_sum"] > 0
+    assert later["raft_leader_oldestLogAge"] > values["raft_leader_oldestLogAge"] > 0
 
 
 async def test_the_settings_of_names_and_of_the_host() -> None:
@@ -163,12 +179,35 @@ async def test_the_gauges_follow_the_leadership(tmp_path: Path) -> None:
 )
 def test_an_election_counts_once(roles: str, elections: int) -> None:
     metrics = Metrics(prefix="")
-    raft = RaftMetrics(metrics)
+    raft = RaftMetrics(metrics, lambda: 1)
     for role in roles.split():
-        raft.role_changed(RaftRole(role))
+        raft.role_changed(RaftRole(role), "")
     counters = metrics.cumulative()[1]
     assert counters["raft.state.candidate", ()].total == elections
     assert counters["raft.state.leader", ()].total == 1
+
+
+def test_only_timeouts_count_as_transitions() -> None:
+    metrics = Metrics(prefix="")
+    raft = RaftMetrics(metrics, lambda: 1)
+    changes = (
+        "pre-candidate:timeout candidate:timeout leader: follower:no-quorum candidate:transfer"
+    )
+    for role, reason in (each.split(":") for each in f"{changes} leader: follower:removed".split()):
+        raft.role_changed(RaftRole(role), reason)
+    counters = metrics.cumulative()[1]
+    assert counters["raft.transition.heartbeat_timeout", ()].total == 1
+    assert counters["raft.transition.leader_lease_timeout", ()].total == 1
+
+
+def test_the_age_of_the_oldest_entry_follows_the_cuts_of_the_log() -> None:
+    first_index = 1
+    times = EntryTimes(100, lambda: first_index)
+    for index, at_s in ((10, 110), (11, 110.1), (20, 120), (30, 130), (20, 140)):
+        times.written(index, at_s)
+    for index, at_s in ((1, 100), (10, 110), (19, 110), (20, 140), (35, 140)):
+        first_index = index
+        assert times.time_of_oldest() == at_s
 
 
 def test_a_member_that_returns_from_a_failure_flaps() -> None:
