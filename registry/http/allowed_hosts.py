@@ -88,7 +88,7 @@ class AllowedHosts:
         host = headers.get("host", "")
         writes = method not in READING
         if host not in self.known and not await self._is_ours(host):
-            if writes or any(name in headers for name in _BROWSER_HEADERS):
+            if writes or _is_browser(headers):
                 raise _refusal("Host", host, _name(host))
             return
         if writes and (origin := headers.get("origin")) and not self._may_write(origin, host):
@@ -144,6 +144,12 @@ class AllowedHosts:
             or name.endswith((".localhost", *self._endings))
             or (address is not None and address.is_loopback)
         )
+
+
+def _is_browser(headers: Mapping[str, str]) -> bool:
+    """Headless Chrome names no language, but its pages cannot change `User-Agent`."""
+    is_chrome = "Chrome/" in headers.get("user-agent", "")
+    return is_chrome or any(name in headers for name in _BROWSER_HEADERS)
 
 
 def _shared_with(config: AgentConfig) -> frozenset[str]:

@@ -130,3 +130,17 @@ def test_a_reload_allows_more_names(registry_agent: StartAgent) -> None:
     assert written() == 403
     agent.write_config("10-names.json", {"http_config": {"allowed_hosts": ["proxied.example"]}})
     wait_until(lambda: written() == 200, "the new name")
+
+
+@pytest.mark.parametrize(
+    ("program", "expected"),
+    [
+        ("Mozilla/5.0 (X11; Linux x86_64) HeadlessChrome/140.0.0.0 Safari/537.36", 403),
+        ("Mozilla/5.0 (Windows NT 10.0; en-US) PowerShell/7.4.0", 404),
+    ],
+)
+async def test_a_browser_without_a_language_may_not_read_under_a_foreign_name(
+    serve: Any, program: str, expected: int
+) -> None:
+    headers = {"Host": "evil.example:8500", "User-Agent": program}
+    assert await status(serve, "GET", headers, AgentConfig()) == expected
