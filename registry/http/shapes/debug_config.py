@@ -75,8 +75,11 @@ def debug_config(config: AgentConfig) -> dict[str, Any]:
     """Return the value of `DebugConfig`. A port that is not open is -1."""
     addresses = _addresses(config)
     config = msgspec.structs.replace(config, ports=config.open_ports)
+    nested = shown_config(config)
+    telemetry = nested["Telemetry"]
+    telemetry["PrometheusOpts"] = {"Expiration": telemetry["PrometheusRetentionTime"]}
     return {
-        **shown_config(config),
+        **nested,
         **{name: _value_at(config, key.attribute) for name, key in sorted(_flat_names())},
         **{name: _value_at(config, path) for name, path in _MORE_FLAT_NAMES.items()},
         **addresses,

@@ -110,3 +110,11 @@ def test_the_reported_version_and_the_default_policy_are_everywhere() -> None:
         responses += [client.get("/v1/kv/a", headers=root) for _ in range(3)]
         responses.append(client.get("/v1/kv/a", accept=(403,)))
         assert {each.headers["x-consul-default-acl-policy"] for each in responses} == {"deny"}
+
+
+@pytest.mark.parametrize("retention", ["0s", "1m0s"])
+def test_collectors_can_see_whether_prometheus_text_is_served(retention: str) -> None:
+    """Netdata asks for that text unless this field is "0s", and gives up at the 415."""
+    keys = f'-hcl=telemetry {{ prometheus_retention_time = "{retention}" }}'
+    shown = debug_config(load_config(["-dev", keys]).config)
+    assert shown["Telemetry"]["PrometheusOpts"]["Expiration"] == retention
