@@ -317,7 +317,7 @@ async def test_a_sealed_value_is_bound_to_its_key(tmp_path: Path) -> None:
         ({"acl": {}, "secrets": {"key_service": "x"}}, "requires 'acl.enabled"),
         ({"secrets": {"prefixes": ["a/"]}}, "requires secrets.key_file"),
         ({"secrets": {"key_service": "x"}}, "there is no key service 'x'"),
-        ({"secrets": {"key_file": "missing"}}, "is not a file"),
+        ({"secrets": {"key_file": "missing"}}, "secrets.key_file: cannot read missing"),
         ({"secrets": {"key_file": "short"}}, "line 2 is not 32 bytes"),
         ({"secrets": {"key_file": "open"}}, "is open to all users"),
     ],

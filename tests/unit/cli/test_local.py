@@ -458,13 +458,13 @@ def test_watch_passes_no_event_from_before_its_start(agent: AgentProcess) -> Non
 
 def test_watch_prints_a_stream_of_changes(agent: AgentProcess) -> None:
     agent.client.kv_put("stream/a", b"one")
-    words = ("watch", "-stream", "-topic=prefix:stream/", "-topic=key:other")
+    words = ("watch", "-stream", "-topic=prefix:stream/", "-topic=key:never-written")
     with command_process(agent, *words) as process:
         assert process.stdout is not None
         lines = (json.loads(line) for line in process.stdout)
         assert next(lines) == {"Topic": "prefix:stream/"}
         assert next(lines)["Value"]["Value"] == base64.b64encode(b"one").decode()
-        assert next(lines) == {"Topic": "key:other"}
+        assert next(lines) == {"Topic": "key:never-written"}
         agent.client.kv_delete("stream/a")
         assert next(lines) == {"Topic": "prefix:stream/", "Key": "stream/a", "Value": None}
         process.send_signal(signal.SIGTERM)

@@ -7,7 +7,7 @@ import pytest
 
 from registry.config import decoding
 from registry.config.key_table import KEYS
-from registry.config.merging import flattened, named_section
+from registry.config.merging import flattened, key_name, named_section
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.values import DEV, AgentConfig
 
@@ -43,13 +43,13 @@ def test_every_core_key_has_a_field() -> None:
     for key in KEYS.values():
         if key.use == "core" and key.kind not in DEFINITIONS:
             unit = "_ns" if key.kind in ("duration", "durations") else ""
-            assert key.path + unit in fields, key.path
+            assert key.path.replace("_1.9", "_1_9") + unit in fields, key.path
 
 
 def test_every_field_has_a_key() -> None:
     without_key = {"dev_mode", "has_min_quorum", "plugin_dirs"}
     for path in fields_of(AgentConfig).keys() - without_key:
-        assert path.removesuffix("_ns") in KEYS, path
+        assert key_name(path) in KEYS, path
 
 
 def test_development_mode_uses_known_keys() -> None:

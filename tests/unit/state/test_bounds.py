@@ -48,7 +48,7 @@ def placed(*vec: float) -> UpdateCoordinates:
         pytest.param(placed(math.nan), "vec", id="no number"),
         pytest.param(placed(-math.inf), "vec", id="infinite"),
         pytest.param(
-            Txn(operations=(KvOperation(verb="get", key=b"a"),) * 65), "<= 64", id="operations"
+            Txn(operations=(KvOperation(verb="get", key=b"a"),) * 129), "<= 128", id="operations"
         ),
         pytest.param(
             Txn(operations=(KvOperation(verb="set", key=b"a", flags=-1),)), "flags", id="operation"

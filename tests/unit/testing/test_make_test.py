@@ -45,7 +45,8 @@ def make(target: str, tests: str, folder: Path, **variables: str) -> tuple[bool,
     environment |= {"PYTHONPATH": str(REPOSITORY / "tests"), **variables}
     environment["PYTEST_ADDOPTS"] = "-p no:schemathesis -p no:hypothesispytest"  # slow imports
     # The environment of this run is used as it is: `--old-file` keeps make from installing.
-    arguments = [f"BIN={Path(sys.executable).parent}", "--old-file=.venv/.test", "JOBS=0"]
+    arguments = [f"BIN={Path(sys.executable).parent}", "JOBS=0"]
+    arguments += ["--old-file=.venv/.test", "--old-file=.venv/.test-all"]
     done = subprocess.run(
         ["make", target, *arguments], cwd=folder, env=environment, capture_output=True, text=True
     )
