@@ -123,12 +123,14 @@ class Watches:
         kind, local, failures, logged = watch.definition.type, self._facade.local, 0, ""
         while True:
             try:
+                if watch.definition.filter:  # an invalid one raises at once, without a read
+                    await self._render(watch.definition, [])
                 async for index, value in results(watch.definition, self._facade):
-                    failures, logged = 0, ""
                     if kind == "event":
                         await self._handle_events(watch, index, value)
                     elif (data := await self._render(watch.definition, value)) != watch.last_data:
                         await self._call_handler(watch, index, data)
+                    failures, logged = 0, ""
             except RegistryError as error:
                 failures += 1
                 if logged != str(error):

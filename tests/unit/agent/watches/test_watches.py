@@ -19,7 +19,7 @@ from registry.agent.local.state import LocalState
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.agent.watches.runner import Watches
 from registry.config.definitions import WatchDefinition
-from registry.errors import ConfigError, NoLeader
+from registry.errors import ConfigError, NoLeader, Rejected
 from registry.hooks import WatchHandler
 from registry.http.shapes.watch_data import render_watch
 from registry.state.base import ReadOptions
@@ -498,3 +498,28 @@ async def test_a_service_of_this_agent(
             await clock.settle()
     assert [each["Port"] for each in recorder.data] == [1, 2]
     assert all(each["ContentHash"] for each in recorder.data)
+
+
+@pytest.mark.parametrize("text", ["Bogus ==", "Nope == 2"])
+async def test_an_invalid_filter_is_logged_once_and_costs_no_reads(
+    watches: Watches, backend: Backend, clock: ManualClock, caplog: pytest.LogCaptureFixture,
+    text: str,
+) -> None:  # fmt: skip
+    watches.replace([watch("checks", filter=text)])
+    async with running(watches):
+        await until(lambda: "invalid filter" in caplog.text)
+        await clock.advance(60)
+    assert (caplog.text.count("invalid filter"), backend.reads) == (1, 0)
+
+
+async def test_a_watch_whose_results_are_rejected_backs_off(
+    facade: AgentFacade, backend: Backend, clock: ManualClock
+) -> None:
+    async def reject(definition: WatchDefinition, value: Any) -> bytes:
+        raise Rejected("invalid")
+
+    watches = Watches(facade, reject)
+    watches.replace([watch("checks")])
+    async with running(watches):
+        await clock.advance(60)
+    assert 5 < backend.reads < 20
