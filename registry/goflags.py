@@ -82,6 +82,7 @@ class Flag(NamedTuple):
     `convert` converts the text to the flag's value, and raises `ValueError` with a short reason.
     With `boolean` as `convert`, the flag is a switch. `metavar` represents the value in the help
     text. Flags with the same `into` share one list of values, which keeps the order between them.
+    With `once`, a second use is an error and does not replace the first.
     """
 
     name: str
@@ -91,6 +92,7 @@ class Flag(NamedTuple):
     repeat: bool = False
     metavar: str = "value"
     into: str = ""
+    once: bool = False
 
     @property
     def place(self) -> str:
@@ -155,6 +157,8 @@ def parse_flags(
                 raise HelpWanted
             hint = did_you_mean(closest_name(name, (f"-{each}" for each in table)))
             raise FlagError(f"flag provided but not defined: -{name}{hint}")
+        if flag.once and name in given:
+            raise FlagError(f"flag can be given only once: -{name}")
         if not has_value:
             if flag.is_switch:
                 value = "true"

@@ -15,9 +15,18 @@ VAR = Flag("var", "A variable of the templated policy, as name:VALUE.", repeat=T
 def template_flags(prefix: str = "", verb: str = "use") -> tuple[Flag, Flag]:
     name = f"{prefix}templated-policy"
     return (
-        Flag(name, f"A templated policy to {verb}, such as builtin/dns. See -var.", default=""),
         Flag(
-            f"{name}-file", f"File with templated policies to {verb}.", default="", metavar="path"
+            name,
+            f"A templated policy to {verb}, such as builtin/dns. See -var.",
+            default="",
+            once=True,
+        ),
+        Flag(
+            f"{name}-file",
+            f"File with one or more templated policies to {verb}.",
+            default="",
+            metavar="path",
+            once=True,
         ),
     )
 
@@ -27,6 +36,8 @@ def given_templates(call: Invocation, name_flag: str, file_flag: str) -> list[Fi
     found = _read_file(call[file_flag]) if call[file_flag] else []
     if call[name_flag]:
         variables = dict(map(_variable, call["var"]))
+        if len({name.lower() for name in variables}) < len(call["var"]):
+            raise CommandError(f"Give each -var only once; use -{file_flag} for several policies")
         with fails_as("Error in -var"):
             found.insert(0, _template(call[name_flag], variables))
     return found

@@ -166,6 +166,9 @@ def test_no_merge_clears_fields(acl: Acl) -> None:
         ("token create -templated-policy builtin/node -var a", "Malformed -var"),
         ("token create -templated-policy builtin/node -var nmae:a", 'unknown variable "nmae"'),
         ("token create -service-identity a -var name:a", "-var needs -templated-policy"),
+        ("token create -templated-policy a -templated-policy builtin/dns", "only once"),
+        ("token create -templated-policy-file a -templated-policy-file b", "only once"),
+        ("token create -templated-policy builtin/node -var name:a -var Name:b", "only once"),
         ("token create -templated-policy-file /none", "no such file"),
         (
             "token update -id anonymous -node-identity a:b -append-node-identity c:d",
