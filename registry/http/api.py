@@ -180,6 +180,8 @@ class ApiRequest(msgspec.Struct, frozen=True):
     raw_target: tuple[bytes, bytes] = (b"", b"")
     #: None if the agent has neither blocked endpoints nor an audit log.
     subjects: Subjects | None = None
+    #: The agent of the local datacenter, once `agent` has been replaced by that of another.
+    home: AgentFacade | None = None
 
     def shows_key(self, name: str | bytes) -> bool:
         """Whether a list of names may contain the key: `block_endpoints` does not cover it."""

@@ -107,7 +107,13 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
 
     agent = cast("AgentFacade", PluginAgent(request.agent, loop, request))
     return replace(
-        request, agent=agent, read_body=read_body, read_parts=read_parts, kept=None, send_early=None
+        request,
+        agent=agent,
+        read_body=read_body,
+        read_parts=read_parts,
+        kept=None,
+        send_early=None,
+        home=None,
     )
 
 

@@ -161,11 +161,13 @@ def in_datacenter(request: ApiRequest, name: str) -> ApiRequest:
 
     Names are lower-case; other spellings are unknown.
     """
-    agent = request.agent
-    if not name or name == agent.datacenter:
+    if not name or name == request.agent.datacenter:
         return request
-    there = agent.elsewhere(name) or agent.through(name, _Unreachable())
-    return replace(request, agent=there, options=replace(request.options, datacenter=name))
+    there = home = request.home or request.agent
+    if name != home.datacenter:
+        there = home.elsewhere(name) or home.through(name, _Unreachable())
+    options = replace(request.options, datacenter=name)
+    return replace(request, agent=there, home=home, options=options)
 
 
 def validate_datacenter(request: ApiRequest) -> None:

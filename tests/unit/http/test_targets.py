@@ -97,6 +97,15 @@ async def test_a_registration_names_its_datacenter_in_the_body() -> None:
     assert (world.here.writes, world.there.writes) == (0, 1)
 
 
+@pytest.mark.parametrize("action", ["register", "deregister"])
+@pytest.mark.parametrize("asked", ["dc2", "nowhere"])
+async def test_the_local_datacenter_in_the_body_wins(action: str, asked: str) -> None:
+    world = TwoDatacenters()
+    body = {"Datacenter": "dc1", "Node": "n", "Address": "192.0.2.1"}
+    assert await world.api.json("PUT", f"/v1/catalog/{action}?dc={asked}", json=body)
+    assert (world.here.writes, world.there.writes) == (1, 0)
+
+
 async def test_undeclared_read_options_never_use_the_wrong_datacenter() -> None:
     world = TwoDatacenters()
     assert (await world.api.request("PUT", "/undeclared?dc=dc2")).status == 500
