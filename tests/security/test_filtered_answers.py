@@ -74,7 +74,6 @@ def told(agent: GuardedAgent, line: str, token: str, body: object = None) -> lis
         "query",
         "query/q/execute",
         "config/service-defaults",
-        "operator/usage",
         "internal/ui/nodes",
         "internal/ui/services",
         "agent/members",
@@ -90,7 +89,7 @@ def test_a_filtered_answer_says_so(agents: Agents, weak: str, path: str) -> None
         for _ in range(2):  # the second answer may come from the response cache
             assert told(agent, line, weak) == [FILTERED]
             assert told(agent, line, MASTER) == []
-            if not path.startswith(("agent/health", "operator")):  # these refuse
+            if not path.startswith("agent/health"):  # it refuses
                 assert told(agent, line, "") == told(agent, line, "anonymous") == [MAYBE]
 
 
@@ -171,3 +170,13 @@ def test_an_import_with_one_denied_key_writes_nothing(
     assert (done.status, done.out) == (1, "")
     assert "key new/z: Unexpected response code: 403" in done.err
     assert agents["server"].send("GET /v1/kv/new/?keys").status == 404
+
+
+def test_usage_needs_operator_read_and_counts_everything(agents: Agents, weak: str) -> None:
+    line, token = "GET /v1/operator/usage", agents["server"].token_with('operator = "read"')
+    for agent in agents.values():
+        assert [agent.send(line, None, each).status for each in ("", weak)] == [403, 403]
+        assert told(agent, line, token) == []
+        (usage,) = json.loads(agent.send(line, None, token).text)["Usage"].values()
+        assert usage["Nodes"] == 2
+        assert usage["Services"] >= 2

@@ -163,7 +163,7 @@ async def migrate(request: ApiRequest) -> MigrationObject:
 @routes.get("/v1/operator/usage", *READ, _GLOBAL)
 async def usage(request: ApiRequest) -> ReadResponse[UsageObject]:
     """Count the nodes, services and instances."""
-    query = CountUsage()
+    query = CountUsage(is_whole=True)
     meta = await ask(request, query)
     name = request.agent.datacenter
     return read_response(request, query, meta, {"Usage": {name: _usage(meta.value)}})

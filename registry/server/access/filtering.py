@@ -70,6 +70,8 @@ def _may_hide(query: Query, rights: Rights) -> bool:
             return rights.hides_some("query")
         case SessionInfo() | SessionList() | SessionsOfNode():
             return rights.hides_some("session")
+        case CountUsage(is_whole=True):
+            return False
         case DiscoveryQuery() | AllHealth() | NodeHealth() | SumUpServices() | CountUsage():
             return rights.hides_some("node") or rights.hides_some("service")
     return False

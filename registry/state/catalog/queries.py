@@ -299,17 +299,26 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
-    """The numbers of nodes, services and instances: `Usage`."""
+    """The numbers of nodes, services and instances: `Usage`.
+
+    With `is_whole`, it needs `operator:read` and also counts what the token may not read.
+    """
 
     waits_for = _TOPICS
 
-    authorize = any_token
+    is_whole: bool = False
+
     visible = unfiltered
+
+    def authorize(self, rights: Rights, reader: Reader) -> None:
+        if self.is_whole:
+            rights.validate("operator", "", "read")
 
     def run(self, reader: Reader) -> tuple[int, Usage]:
         return self.run_as(ALL_RIGHTS, reader)
 
     def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Usage]:
+        rights = ALL_RIGHTS if self.is_whole else rights
         names = set()
         kinds: Counter[str] = Counter()
         native = own = 0

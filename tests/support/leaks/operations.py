@@ -111,7 +111,7 @@ _CATALOG = [
     *_gets(SERVICE, "config/service-defaults/<service>"),
     *_gets(NODE, "internal/ui/summary", shows="<node>"),
     *_gets("", "internal/ui/certificates"),
-    *_gets("", "internal/ui/times?index=1 internal/ui/overview operator/usage"),
+    *_gets("", "internal/ui/times?index=1 internal/ui/overview"),
     _txn(NODE, "Node", "get", "<node_id>", Node={"Node": "<node>"}),
     _txn(NODE, "Node", "get", "<node_meta>", Node={"ID": "<node_id>"}),
     _txn(INSTANCE, "Service", "get", "<tag>", Node="<node>", Service={"ID": "<instance>"}),
@@ -220,7 +220,7 @@ _KEYRING = "/v1/operator/keyring"
 _OPERATOR = [
     *_gets("operator::read", "agent/host operator/raft/configuration operator/log"),
     *_gets("operator::read", "operator/autopilot/configuration operator/autopilot/health"),
-    *_gets("operator::read", "operator/autopilot/state internal/ui/cluster"),
+    *_gets("operator::read", "operator/autopilot/state operator/usage internal/ui/cluster"),
     AccessRow("GET /v1/operator/ok-to-stop?node=<node>", "operator::read", allowed=404),
     *_rows("operator::read", "GET /debug/pprof/cmdline", "POST /debug/pprof/cmdline"),
     AccessRow(f"GET {_KEYRING}", "keyring::read", refused=(500,)),
