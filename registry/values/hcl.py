@@ -63,6 +63,13 @@ _TOKENS = re.compile(
 _ESCAPES = re.compile(r"\\(?:u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|x([0-9a-fA-F]{2})|([0-7]{3})|(.))")
 _SIMPLE_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"}
 _WORDS = {"true": True, "false": False, "null": None}
+_DESCRIPTIONS = {
+    "end": "the end of the file",
+    "word": "a word without quotes",
+    "string": "a string",
+    "heredoc": "a string",
+    "number": "a number",
+}
 
 
 class HclReader:
@@ -252,4 +259,5 @@ def _number(text: str) -> int | float:
 
 
 def _shown(token: _Token) -> str:
-    return "the end of the file" if token.kind == "end" else repr(token.text)
+    """Describe a token for an error. A value is not shown, because it may be a secret."""
+    return _DESCRIPTIONS.get(token.kind) or repr(token.text)

@@ -89,7 +89,9 @@ def test_hcl(text: str, expected: dict[str, object]) -> None:
         ),
         pytest.param("a", "f:1:2: invalid HCL: expected = or a block after a", id="key alone"),
         pytest.param(
-            "a = foo", "f:1:5: invalid HCL: expected a value, found 'foo'", id="bare word"
+            "a = foo",
+            "f:1:5: invalid HCL: expected a value, found a word without quotes",
+            id="bare word",
         ),
         pytest.param("a = [1 2]", "f:1:8: invalid HCL: expected , or ] in a list", id="no comma"),
         pytest.param("}", "f:1:1: invalid HCL: expected a key", id="closing first"),
