@@ -16,6 +16,7 @@ import msgspec
 
 from registry.config.check_types import schedules
 from registry.config.definitions import CheckDefinition, ServiceDefinition
+from registry.config.findings import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, TooLarge
 from registry.state.mesh.proxy_rules import mesh_error
@@ -164,12 +165,13 @@ def with_minimums(
     return check, warnings
 
 
-def service_warnings(service: ServiceDefinition) -> list[str]:
+def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
     of_tags = islice(dns_warnings("tag", *service.tags), _TAG_WARNINGS_MAX)
-    warnings = [*dns_warnings("service name", service.name), *of_tags]
+    warnings: list[str | Finding] = [*dns_warnings("service name", service.name), *of_tags]
     if "SidecarService" in (service.connect or ()):
-        what = f"without effect: connect.sidecar_service of service {service.name!r}"
-        warnings.append(f"{what}: no sidecar is registered, because there is no service mesh")
+        what = f"connect.sidecar_service of service {service.name!r}"
+        reason = "no sidecar is registered, because there is no service mesh"
+        warnings.append(Finding(Verdict.NO_EFFECT, what, reason))
     return warnings
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import NamedTuple
 
 
@@ -29,17 +29,12 @@ class Finding(NamedTuple):
     place: str = ""  # "FILE:LINE", a file, a flag; "" if no source has the subject
 
 
-def of_warning(text: str, subject: str = "", place: str = "") -> Iterator[Finding]:
-    """Yield the findings in the warning of a rule. By default, its first word is the subject.
-
-    A rule reports keys that have no effect as "without effect: KEY, KEY: REASON".
-    """
-    if text.startswith("without effect: "):
-        _, keys, reason = text.split(": ", 2)
-        yield from (Finding(Verdict.NO_EFFECT, key, reason, place) for key in keys.split(", "))
-    else:
-        key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", text)[0]).lower()  # BootstrapExpect
-        yield Finding(Verdict.WARNING, subject or key, text, place)
+def of_warning(warning: str | Finding, subject: str = "", place: str = "") -> Finding:
+    """Return the finding for a rule's warning. By default, a text's first word is the subject."""
+    if isinstance(warning, Finding):
+        return warning._replace(place=place)
+    key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", warning)[0]).lower()  # BootstrapExpect
+    return Finding(Verdict.WARNING, subject or key, warning, place)
 
 
 def file_and_line(place: str) -> tuple[str, int]:

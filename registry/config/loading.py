@@ -134,7 +134,7 @@ def examine_flags(
     values: dict[str, Any] = {}
     for source in sources:
         values = merged(values, with_new_names(source.decoded.values))
-    config, warnings, is_settled = overlaid(AgentConfig(), values), list[str](), False
+    config, warnings, is_settled = overlaid(AgentConfig(), values), list[str | Finding](), False
     if any(isinstance(problem, Unreadable) for problem in mistakes.found):
         # That file may allow scripts, and have keys that the rules would report as missing.
         config = replace(config, enable_script_checks=True)
@@ -280,7 +280,7 @@ def _add_new(
 
 
 def _key_findings(
-    sources: Sequence[ConfigSource], config: AgentConfig, warnings: Sequence[str]
+    sources: Sequence[ConfigSource], config: AgentConfig, warnings: Sequence[str | Finding]
 ) -> Iterator[Finding]:
     for source in sources:
         for path, value in source.written().items():
@@ -288,8 +288,7 @@ def _key_findings(
                 yield Finding(Verdict.NO_EFFECT, path, reason, source.locate(path))
             elif path in OLD_NAMES:
                 yield Finding(Verdict.TRANSLATED, path, OLD_NAMES[path], source.locate(path))
-    for text in warnings:
-        yield from of_warning(text)
+    yield from map(of_warning, warnings)
 
 
 def located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:
@@ -393,5 +392,5 @@ class _Definitions:
         self._origins[kind, name] = place
         self._findings.append(Finding(Verdict.WORKS, subject, "", place))
 
-    def _warn(self, warnings: Sequence[str], subject: str, place: str) -> None:
-        self._findings += [each for text in warnings for each in of_warning(text, subject, place)]
+    def _warn(self, warnings: Sequence[str | Finding], subject: str, place: str) -> None:
+        self._findings += [of_warning(each, subject, place) for each in warnings]

@@ -25,6 +25,7 @@ from registry.config.encryption import (
     encryption_warnings,
     tls_errors,
 )
+from registry.config.findings import Finding, Verdict
 from registry.config.key_table import KEYS
 from registry.config.log_levels import level_of
 from registry.config.mistakes import HostProblem, KeyProblem, Mistakes
@@ -396,13 +397,13 @@ _RULES: tuple[_Rule, ...] = (
 )
 
 
-def config_warnings(config: AgentConfig) -> Iterator[str]:
+def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
     """Yield the warnings about a valid configuration."""
     expect = config.bootstrap_expect
     is_primary = config.server and config.primary_datacenter == config.datacenter
     if config.acl.enabled and config.acl.tokens.initial_management and not is_primary:
         key = "acl.tokens.initial_management"
-        yield f"without effect: {key}: only servers of the primary datacenter use it"
+        yield Finding(Verdict.NO_EFFECT, key, "only servers of the primary datacenter use it")
     for key, time_ns in _values(config, "reconnect_timeout", "reconnect_timeout_wan"):
         if time_ns < RECONNECT_TIMEOUT_NS_MIN:
             yield f"{key} is below 8h: a server that is down for longer is removed from the cluster"
@@ -428,6 +429,8 @@ def config_warnings(config: AgentConfig) -> Iterator[str]:
             "enable_script_checks without ACLs and without allow_write_http_from lets every client"
             " that reaches the HTTP port run programs here; use enable_local_script_checks"
         )
+    if config.ports.https > 0 and not (config.tls.https.cert_file or config.auto_encrypt.tls):
+        yield "ports.https: HTTPS refuses every connection: cert_file and key_file are not set"
     yield from tls_warnings(config)
     yield from encryption_warnings(config)
     if config.acl.observes:

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
+from registry.config.findings import Finding, Verdict
 from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import config_warnings, validate_config
@@ -57,12 +58,12 @@ class HostFacts(msgspec.Struct, frozen=True):
 
 def settle(
     values: Mapping[str, Any], *, host: HostFacts, dev: bool = False
-) -> tuple[AgentConfig, list[str]]:
+) -> tuple[AgentConfig, list[str | Finding]]:
     """Return the final configuration of merged `values`, and warnings.
 
     Raises `KeyProblem`, or `ConfigErrors` if several rules are broken.
     """
-    values, warnings = with_tls_defaults(values), list[str]()
+    values, warnings = with_tls_defaults(values), list[str | Finding]()
     base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
     for name, most in _SIZES_MAX.items():
@@ -78,7 +79,7 @@ def settle(
         if attrgetter(path)(config) <= 0:
             config = with_field_of(config, base, path)
             reason = "this time limit cannot be turned off, so its default applies"
-            warnings.append(f"without effect: {path.removesuffix('_ns')}: {reason}")
+            warnings.append(Finding(Verdict.NO_EFFECT, path.removesuffix("_ns"), reason))
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
@@ -149,7 +150,7 @@ def _with_addresses(
     config: AgentConfig,
     given: Mapping[str, Any],
     interfaces: Iterable[Interface],
-    warnings: list[str],
+    warnings: list[str | Finding],
 ) -> AgentConfig:
     """Expand templates, and fill in the addresses that default to other addresses.
 

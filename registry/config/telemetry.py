@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from registry.config.findings import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.values.catalog import PORT_MAX
 
@@ -23,7 +24,7 @@ def host_and_port(address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]") or "127.0.0.1", int(port)
 
 
-def telemetry_warnings(config: AgentConfig) -> Iterator[str]:
+def telemetry_warnings(config: AgentConfig) -> Iterator[str | Finding]:
     telemetry = config.telemetry
     for rule in telemetry.prefix_filter:
         if rule[:1] not in ("+", "-"):
@@ -33,4 +34,4 @@ def telemetry_warnings(config: AgentConfig) -> Iterator[str]:
             try:
                 host_and_port(address)
             except OSError as error:
-                yield f"without effect: telemetry.{key}: {error}"
+                yield Finding(Verdict.NO_EFFECT, f"telemetry.{key}", str(error))

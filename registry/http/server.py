@@ -128,8 +128,6 @@ class HttpServer:
         if bool(https.cert_file) != bool(https.key_file):
             raise ConfigError("HTTPS needs both cert_file and key_file", field="ports.https")
         if self._tls is None:
-            if not https.cert_file and not config.auto_encrypt.tls:
-                logger.warning("HTTPS refuses every connection: cert_file and key_file are not set")
             self._tls = HttpsContext(ssl.PROTOCOL_TLS_SERVER)
             self._tls.current = server_context(config)
         return self._tls

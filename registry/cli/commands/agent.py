@@ -29,6 +29,7 @@ from registry.libraries import defer_package
 if TYPE_CHECKING:
     from registry.agent.process.listening import OpenSockets
     from registry.agent.process.startup import AgentStartup
+    from registry.config.definitions import WatchDefinition
 
 
 @command("agent [options]", http="", raw=True)
@@ -80,6 +81,13 @@ def _run(startup: AgentStartup, sockets: OpenSockets, signals: EarlySignals) -> 
 
     makers = (partial(HttpServer, sockets=sockets), DnsServer)
     return run_agent(startup, FrontEnds(makers, render_watch, show_record), signals)
+
+
+def watch_filter_error(watch: WatchDefinition) -> str | None:
+    """Check a filter for `registry validate`. Only the HTTP layer knows the selectors."""
+    from registry.http.shapes.watch_data import filter_error
+
+    return filter_error(watch)
 
 
 def _end_quickly(status_of_run: list[int]) -> None:

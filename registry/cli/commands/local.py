@@ -41,6 +41,7 @@ def validate(call: Invocation) -> int:
     definitions or some keys to an agent need no data_dir.
     """
     from registry.agent.process.validation import validate_paths
+    from registry.cli.commands.agent import watch_filter_error
     from registry.cli.findings_report import print_json, print_report
 
     if not call.arguments:
@@ -49,7 +50,7 @@ def validate(call: Invocation) -> int:
         raise CommandError(f"Unknown format: {call['format']}")
     try:
         findings, mistakes = validate_paths(
-            call.arguments, call["config-format"], call["plugin-dir"]
+            call.arguments, watch_filter_error, call["config-format"], call["plugin-dir"]
         )
     except ConfigError as error:
         raise CommandError("-config-format must be either 'hcl' or 'json") from error

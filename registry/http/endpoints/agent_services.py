@@ -28,6 +28,7 @@ from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
 from registry.config.definitions import ServiceDefinition
+from registry.config.findings import of_warning, warning_lines
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
@@ -387,7 +388,7 @@ async def register(request: ApiRequest) -> None:
     local, client = request.agent.local, _remote_client(request.client[0])
     authorize = partial((await local_rights(request)).validate_new_service, definition)
     await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)
-    for warning in service_warnings(definition):
+    for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
     await local.flush()
 

@@ -23,7 +23,7 @@ from registry.http.shapes.catalog_views import (
     instance_view,
     node_view,
 )
-from registry.server.reading.filters import InvalidFilter, compile_soon
+from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
 from registry.values.quote import quote
 from registry.watch_views import encode, view
 
@@ -62,12 +62,25 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     return encode(view(kind, msgspec.to_builtins(value))).encode()
 
 
+def filter_error(watch: WatchDefinition) -> str | None:
+    """Return what is wrong with the filter of a watch that has one, or None."""
+    try:
+        compile_expression(watch.filter, _FILTERED[watch.type])
+    except InvalidFilter as error:
+        return _invalid(watch, error)
+    return None
+
+
+def _invalid(watch: WatchDefinition, error: InvalidFilter) -> str:
+    return f"invalid filter {quote(watch.filter)}: {error}"
+
+
 async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> Any:
     """Return the API's objects for the items that match the watch's filter."""
     try:
         fits = await compile_soon(watch.filter, _FILTERED[watch.type])
     except InvalidFilter as error:
-        raise Rejected(f"invalid filter {quote(watch.filter)}: {error}") from None
+        raise Rejected(_invalid(watch, error)) from None
     if watch.type == "services":
         return await tags_by_name(items, fits)
     show = _ITEM_VIEWS[watch.type]

@@ -158,3 +158,27 @@ def test_a_terminal_gets_colours_and_the_report_of_a_faultless_file(tmp_path: Pa
             timeout=120,
         )
         assert screen.readline() == b"\033[1;32mWorks:\033[0m\r\n"
+
+
+@pytest.mark.parametrize("text", ["Bogus ==", "Nope == 2"])
+def test_a_watch_with_an_invalid_filter_has_no_effect(
+    cli: RunCommand, tmp_path: Path, text: str
+) -> None:
+    watches = [{"type": "checks", "filter": each, "args": ["x"]} for each in ("Node == a", text)]
+    (tmp_path / "w.json").write_text(json.dumps({"watches": watches}, indent=1))
+    report = cli("validate", "w.json").out
+    assert f'w.json:10  watch checks: invalid filter "{text}"' in report
+    assert "Summary: works 1, no effect 1\n" in report
+
+
+def test_an_https_port_without_a_certificate_is_reported(cli: RunCommand, tmp_path: Path) -> None:
+    (tmp_path / "a.json").write_text(json.dumps({**AGENT, "ports": {"https": 8501}}))
+    assert "a.json:1  ports.https: HTTPS refuses every connection" in cli("validate", "a.json").out
+
+
+@pytest.mark.parametrize("value", ["SEC-4711", '["a" "SEC-4711"]', "12345678-4711-4711"])
+def test_a_syntax_error_does_not_show_a_value(cli: RunCommand, tmp_path: Path, value: str) -> None:
+    (tmp_path / "a.hcl").write_text(f"acl {{ tokens {{ agent = {value} }} }}")
+    outcome = cli("validate", "a.hcl")
+    assert "invalid HCL" in outcome.err
+    assert "4711" not in outcome.out + outcome.err
