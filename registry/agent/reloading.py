@@ -148,8 +148,9 @@ class Reloader:
         if (pending := self._needing_restart()) != self._facade.pending_restart:
             self._facade.pending_restart = pending
             self._facade.fields_changed()
+        waiting = {item.text() for item in report.items if item.outcome == "needs restart"}
         for line in report.lines():
-            logger.info("reload: %s", line)
+            logger.log(logging.WARNING if line in waiting else logging.INFO, "reload: %s", line)
         return report
 
     def _read(self, after_edit: bool) -> LoadedConfig:

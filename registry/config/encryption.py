@@ -7,12 +7,17 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from registry.config.tls import listeners
+from msgspec.structs import replace
+
+from registry.config.findings import Finding, Verdict
+from registry.config.tls import LISTENERS
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
 from registry.values.certificate_names import client_name_error, covers, server_name
 
 _Errors = Iterator[tuple[str, str]]
+
+_LISTENER_OF = {"verify_incoming_rpc": "internal_rpc", "verify_incoming_https": "https"}
 
 
 def has_gossip_key(config: AgentConfig, file: str = "local.keyring") -> bool:
@@ -58,14 +63,44 @@ def has_server_name(config: AgentConfig) -> bool:
     return covers(names, server_name(config.datacenter, config.domain))
 
 
-def tls_errors(config: AgentConfig) -> _Errors:
-    """Yield each TLS key that lacks another key, with the error."""
-    for path, settings in listeners(config):
+def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> AgentConfig:
+    """Remove the keys that lack a certificate or its key, and add a warning for each.
+
+    Consul starts with them. `tls_errors` still refuses a protection that depends on them.
+    """
+    for name in LISTENERS:
+        settings = getattr(config.tls, name)
         if bool(settings.cert_file) != bool(settings.key_file):
             key, other = (
                 ("key_file", "cert_file") if settings.key_file else ("cert_file", "key_file")
             )
-            yield f"{path}.{key}", f"{path}.{key} needs {other}"
+            reason = f"{other} is not set, so tls.{name} does not use it"
+            warnings.append(Finding(Verdict.NO_EFFECT, f"tls.{name}.{key}", reason))
+            settings = replace(settings, cert_file="", key_file="")
+            config = replace(config, tls=replace(config.tls, **{name: settings}))
+    if config.server and config.auto_encrypt.allow_tls and not config.tls.internal_rpc.cert_file:
+        reason = "a server issues certificates only if it has cert_file and key_file"
+        warnings.append(Finding(Verdict.NO_EFFECT, "auto_encrypt.allow_tls", reason))
+        config = replace(config, auto_encrypt=replace(config.auto_encrypt, allow_tls=False))
+    return config
+
+
+def override_warning(name: str, value: object, config: AgentConfig) -> str | None:
+    """Return a warning if this former name turns off `verify_incoming` for its listener."""
+    listener = _LISTENER_OF.get(name)
+    if listener is None or value or getattr(config.tls, listener).verify_incoming:
+        return None
+    if not config.tls.defaults.verify_incoming:
+        return None
+    return (
+        f"{name} = false turns off verify_incoming = true, so callers of tls.{listener} need no"
+        " certificate (Consul before 1.12 kept it on); remove it to require certificates, or write"
+        f" tls.{listener}.verify_incoming = false instead"
+    )
+
+
+def tls_errors(config: AgentConfig) -> _Errors:
+    """Yield each TLS key that lacks another key, with the error."""
     rpc, https = config.tls.internal_rpc, config.tls.https
     for key, settings, is_set in (
         ("tls.internal_rpc.verify_incoming", rpc, rpc.verify_incoming),
@@ -90,8 +125,8 @@ def auto_encrypt_errors(config: AgentConfig) -> _Errors:
     if auto.tls and not config.data_dir:
         yield key, f"{key} needs data_dir"
     key = "auto_encrypt.allow_tls"
-    if auto.allow_tls and not (config.server and rpc.cert_file):
-        yield key, f"{key} can only be used on a server with cert_file and key_file"
+    if auto.allow_tls and not config.server:
+        yield key, f"{key} can only be used on a server"
     for name in auto.dns_san if auto.tls else ():
         if error := client_name_error(name, config.domain):
             yield "auto_encrypt.dns_san", f"auto_encrypt.dns_san: {error}"
@@ -156,16 +191,22 @@ def _server_certificate_warnings(config: AgentConfig) -> Iterator[str]:
 def _server_port_warnings(config: AgentConfig) -> Iterator[str]:
     acl, rpc, needs_key = config.acl, config.tls.internal_rpc, requires_gossip_key(config)
     if not requires_certificates(config):
+        is_overridden = config.tls.defaults.verify_incoming
+        key = (
+            "tls.internal_rpc.verify_incoming (verify_incoming_rpc)"
+            if is_overridden
+            else "verify_incoming"
+        )
         if not needs_key and (acl.enabled or rpc.verify_outgoing):
             yield (
                 f"{'access control' if acl.enabled else 'verify_outgoing'} is on, but the server"
                 " port is not protected: any host that reaches it can act as a server and get all"
-                " data and tokens; set verify_incoming and encrypt"
+                f" data and tokens; set {key} and encrypt"
             )
         elif acl.enabled:
             yield (
                 "access control is on, but any agent with the gossip key can act as a server and"
-                " get all data and tokens; set verify_incoming and verify_server_hostname"
+                f" get all data and tokens; set {key} and verify_server_hostname"
             )
     elif not rpc.verify_server_hostname and not has_server_name(config):
         yield (

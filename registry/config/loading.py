@@ -32,6 +32,7 @@ from registry.config.definition_rules import (
 )
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
 from registry.config.discovery import discovery_warnings
+from registry.config.encryption import override_warning
 from registry.config.files import ConfigSource, Unreadable, read_paths, read_source
 from registry.config.findings import Finding, Verdict, of_warning, warning_lines
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
@@ -288,7 +289,14 @@ def _key_findings(
                 yield Finding(Verdict.NO_EFFECT, path, reason, source.locate(path))
             elif path in OLD_NAMES:
                 yield Finding(Verdict.TRANSLATED, path, OLD_NAMES[path], source.locate(path))
-    yield from map(of_warning, warnings)
+            if warning := override_warning(path, value, config):
+                yield of_warning(warning, path, source.locate(path))
+    for finding in map(of_warning, warnings):
+        if finding.subject.startswith("tls."):  # the listener may have inherited the key
+            written = located(sources, KeyProblem(finding.subject, "")).field
+            yield finding._replace(subject=written or finding.subject)
+        else:
+            yield finding
 
 
 def located(sources: Sequence[ConfigSource], problem: ConfigError) -> ConfigError:

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
+from registry.config.encryption import without_unusable_tls
 from registry.config.findings import Finding, Verdict
 from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.mistakes import KeyProblem, Mistakes
@@ -83,6 +84,7 @@ def settle(
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
+    config = without_unusable_tls(config, warnings)
     try:
         config = _with_addresses(config, values, host.interfaces, warnings)
     except KeyProblem as problem:

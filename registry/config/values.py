@@ -298,8 +298,8 @@ class ListenerTls(Struct, frozen=True):
     key_file: Annotated[str, RELOADS] = ""
     tls_cipher_suites: Annotated[str, RELOADS] = ""
     tls_min_version: Annotated[str, RELOADS] = "TLSv1_2"
-    verify_incoming: bool = False
-    verify_outgoing: bool = False
+    verify_incoming: Annotated[bool, RELOADS] = False
+    verify_outgoing: Annotated[bool, RELOADS] = False
 
     @property
     def has_authority(self) -> bool:
@@ -307,7 +307,7 @@ class ListenerTls(Struct, frozen=True):
 
 
 class RpcTls(ListenerTls, frozen=True):
-    verify_server_hostname: bool = False
+    verify_server_hostname: Annotated[bool, RELOADS] = False
 
 
 class Tls(Struct, frozen=True):

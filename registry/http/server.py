@@ -124,9 +124,6 @@ class HttpServer:
         certificate or key is unusable.
         """
         config = self.agent.config
-        https = config.tls.https
-        if bool(https.cert_file) != bool(https.key_file):
-            raise ConfigError("HTTPS needs both cert_file and key_file", field="ports.https")
         if self._tls is None:
             self._tls = HttpsContext(ssl.PROTOCOL_TLS_SERVER)
             self._tls.current = server_context(config)

@@ -33,3 +33,11 @@ async def test_an_edit_touches_changed_parts_and_a_request_all(
         assert touched == parts
         await agent.http.put("/v1/agent/reload")
         assert touched == [*parts, "http", "watches"]
+
+
+async def test_a_change_that_needs_a_restart_is_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    async with agent_in_process() as agent:
+        agent.write_config("acl.json", {"acl": {"enabled": True}})
+        (await agent.http.put("/v1/agent/reload")).raise_for_status()
+    levels = [each.levelname for each in caplog.records if "needs restart" in each.getMessage()]
+    assert levels == ["WARNING"]

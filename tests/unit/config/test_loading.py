@@ -461,7 +461,6 @@ def test_rules_about_flags(arguments: list[str], message: str) -> None:
         pytest.param(
             'unix_sockets { mode = "9" }', "unix_sockets.mode: '9' is not octal", id="socket mode"
         ),
-        pytest.param('cert_file = "x"', "cert_file needs key_file", id="certificate without a key"),
         pytest.param(
             "verify_incoming_https = true",
             "verify_incoming_https needs ca_file or ca_path",

@@ -152,6 +152,9 @@ def test_all_documented_cipher_suites_are_offered() -> None:
         (f'tls_cipher_suites = "{SUITES[2]}" tls_min_version = "TLSv1_3"', "requires TLS 1.3"),
         (f"{CA} verify_outgoing = true", "this server has no cert_file"),
         (f'{CA} {PAIR} verify_server_hostname = true datacenter = "b"', "not for server.b.consul"),
+        ('cert_file = "0.pem"', "without effect: cert_file: key_file is not set"),
+        (block("https", 'key_file = "1.pem"'), "without effect: tls.https.key_file: cert_file is"),
+        ("auto_encrypt { allow_tls = true }", "without effect: auto_encrypt.allow_tls"),
         ('auto_encrypt { dns_san = ["a"] }', "without effect: auto_encrypt.dns_san"),
         (
             f'{CA} server = false data_dir = "d" auto_encrypt {{ tls = true ip_san = ["x"] }}',
@@ -168,6 +171,7 @@ def test_what_consul_starts_with_is_only_warned_of(text: str, warning: str) -> N
     [
         (["\n" + ON], r"0.hcl:2: verify_incoming needs ca_file"),
         ([block("https", ON), block("internal_rpc", CA)], r"0.hcl:1: tls.https.verify_incoming ne"),
+        ([f'{CA} {ON} cert_file = "0.pem"'], r"verify_incoming needs cert_file and key_file"),
         ([CA, block("defaults", 'ca_file = "no"')], r"1.hcl:1: tls.defaults.ca_file: cannot read"),
         ([block("defaults", CA), 'ca_file = "no"'], r"1.hcl:1: ca_file: cannot read"),
         ([block("https", 'key_file = "0.pem"'), PAIR], r"1.hcl:1: cert_file: no certificate and"),
@@ -185,7 +189,7 @@ def test_a_reload_reports_the_listeners_that_change() -> None:
     new = load(block("internal_rpc", f"{CA} {OFF}"), block("defaults", f"{CA} {ON}"))
     assert list(map(attrgetter("name", "outcome"), plan_reload(old, new).items)) == [
         ("tls.https.ca_file", "applied"),
-        ("tls.https.verify_incoming", "needs restart"),
+        ("tls.https.verify_incoming", "applied"),
     ]
 
 
@@ -195,3 +199,25 @@ def test_debug_config_has_the_names_of_both_generations() -> None:
     assert https["CAFile"] == rpc["CAFile"] == shown["CAFile"] == "trusted/ca.pem"
     assert https["VerifyIncoming"] is shown["VerifyIncomingHTTPS"] is False
     assert rpc["VerifyIncoming"] is shown["VerifyIncomingRPC"] is True
+
+
+@pytest.mark.parametrize(("suffix", "listener"), [("rpc", "internal_rpc"), ("https", "https")])
+def test_a_former_name_that_turns_off_verify_incoming_is_named(suffix: str, listener: str) -> None:
+    old = f"verify_incoming_{suffix} = false"
+
+    def warnings(*files: str) -> list[str]:
+        return [each for each in load(f"{CA} {PAIR}", *files).warnings if "turns off" in each]
+
+    (warning,) = warnings(ON, old)
+    assert warning.startswith(f"2.hcl:1: {old} turns off verify_incoming = true")
+    assert f"tls.{listener}.verify_incoming = false" in warning
+    assert not warnings(old)
+    assert not warnings(ON, block(listener, OFF))
+    assert not warnings(ON, old, block(listener, ON))
+
+
+@pytest.mark.parametrize("gossip", ["", 'encrypt = "MDEyMzQ1Njc4OWFiY2RlZg=="'])
+def test_the_advice_does_not_ask_for_a_key_that_is_set(gossip: str) -> None:
+    loaded = load(f"{CA} {PAIR} {ON} verify_incoming_rpc = false acl {{ enabled = true }} {gossip}")
+    (warning,) = (each for each in loaded.warnings if "act as a server" in each)
+    assert "set tls.internal_rpc.verify_incoming (verify_incoming_rpc) and" in warning

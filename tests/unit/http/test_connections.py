@@ -677,13 +677,6 @@ async def test_https_without_a_certificate_rejects_only_handshakes() -> None:
         await server.stop()
 
 
-async def test_https_without_a_key_is_rejected(certificate: Path) -> None:
-    facade = make_facade(config=config_of({"cert_file": str(certificate)}))
-    server = HttpServer(facade, listeners=[ListenAddress("127.0.0.1", 0, tls=True)])
-    with pytest.raises(ConfigError, match=r"ports.https: HTTPS needs both cert_file and key_file"):
-        await server.start()
-
-
 def test_engines_are_tested_with_the_longest_key_and_value() -> None:
     assert URL.maximum < storage.KEY_BYTES_MAX  # earlier versions accepted longer keys
     assert LimitsConfig().kv_max_value_size == storage.VALUE_BYTES_MAX

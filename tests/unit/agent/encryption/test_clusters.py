@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import ssl
 from base64 import b64encode
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
+from registry.agent.server_or_client import AgentRole
 from registry.errors import Rejected, Unreachable
 from registry.server.rpc import calls
 from registry.state.base import ReadOptions
@@ -122,6 +125,45 @@ async def test_a_reload_replaces_certificate_and_authority(
             await calls.FactsCall().send(connection)
         with pytest.raises(Unreachable, match="TLS failed"):
             await connected(server, old).__aenter__()
+
+
+async def test_a_reload_turns_verification_on_and_off(authority: FileAuthority) -> None:
+    ports = dict(zip((*PORT_NAMES, "https"), free_ports(6), strict=True))
+    url = f"https://127.0.0.1:{ports['https']}/v1/status/leader"
+    trust = ssl.create_default_context(cafile=authority.file)
+    async with (
+        agent_in_process(config=authority.issue() | {"ports": ports}) as server,
+        httpx.AsyncClient(verify=trust, trust_env=False, timeout=30) as anonymous,
+    ):
+        server.write_config("verify.json", VERIFY)
+        (await server.http.put("/v1/agent/reload")).raise_for_status()
+        with pytest.raises((httpx.TransportError, ssl.SSLError)):
+            await anonymous.get(url)
+        with pytest.raises(Unreachable):
+            await connected(server, security_of({})).__aenter__()
+        server.write_config("verify.json", {})
+        (await server.http.put("/v1/agent/reload")).raise_for_status()
+        (await anonymous.get(url)).raise_for_status()
+        async with connected(server, security_of({})) as connection:
+            await calls.FactsCall().send(connection)
+
+
+@pytest.mark.parametrize("key", ["verify_outgoing", "verify_server_hostname"])
+async def test_a_reload_makes_an_agent_refuse_a_server_without_tls(
+    key: str, authority: FileAuthority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    roles: list[AgentRole] = []
+    configure = AgentRole.configure
+    monkeypatch.setattr(AgentRole, "configure", lambda *x: (roles.append(x[0]), configure(*x)))
+    async with agent_in_process() as plain, agent_in_process(config=authority.issue()) as agent:
+        (await agent.http.put("/v1/agent/reload")).raise_for_status()
+        security = roles[-1].security
+        async with connected(plain, security) as connection:
+            await calls.FactsCall().send(connection)
+        agent.write_config("verify.json", {key: True})
+        (await agent.http.put("/v1/agent/reload")).raise_for_status()
+        with pytest.raises(Unreachable):
+            await connected(plain, security).__aenter__()
 
 
 async def test_datacenters_reach_each_other_after_a_key_rotation(
