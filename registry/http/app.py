@@ -26,6 +26,7 @@ LATE: dict[tuple[str, ...], tuple[str, ...]] = {
     ("/v1/acl/", "/v1/internal/acl/"): ("acl.",),
     ("/v1/agent/", "/metrics"): ("endpoints.agent_info", "endpoints.metrics"),
     ("/v1/config",): ("endpoints.config_entries",),
+    ("/v1/connect/", "/v1/agent/connect/"): ("endpoints.ca_roots",),
     ("/v1/coordinate/",): ("endpoints.coordinate",),
     ("/v1/event/",): ("endpoints.event",),
     ("/v1/internal/ui/",): ("ui.",),

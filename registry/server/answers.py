@@ -198,8 +198,14 @@ async def cluster_health(server: Server, call: calls.HealthCall) -> calls.Cluste
 
 async def issue_certificate(server: Server, call: calls.CertificateCall) -> calls.IssuedCertificate:
     if server.on_certificate is None:
-        raise Rejected("the leader does not have auto_encrypt.allow_tls")
+        raise Rejected(calls.NO_ISSUER)
     return await server.on_certificate(call)
+
+
+async def authority_certificate(server: Server, call: calls.AuthorityCall) -> str:
+    if server.on_authority is None:
+        raise Rejected(calls.NO_ISSUER)
+    return (await server.on_authority()).certificate
 
 
 #: The function that answers each type of call.
@@ -227,5 +233,6 @@ ANSWERS: Final[Mapping[type[calls.Call[Any]], Callable[[Server, Any], Awaitable[
     usage_calls.ReportUsageCall: usage_calls.acknowledge,
     calls.FireCall: fire,
     calls.CertificateCall: issue_certificate,
+    calls.AuthorityCall: authority_certificate,
     calls.KeysCall: change_keys,
 }

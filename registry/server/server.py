@@ -64,6 +64,7 @@ from registry.server.validation import plugin_refusal
 from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import AclCommand, acl_index
+from registry.state.authority import AgentAuthority
 from registry.state.base import (
     LATER_FIELDS_LEVEL,
     WOULD_SUCCEED,
@@ -211,6 +212,7 @@ class Server:
         #: Called to perform a key operation in all gossip pools of this server.
         self.on_keys: Callable[[KeysCall], Awaitable[list[PoolKeys]]] | None = None
         #: Called to issue a certificate; None if this server issues none.
+        self.on_authority: Callable[[], Awaitable[AgentAuthority]] | None = None
         self.on_certificate: Callable[[CertificateCall], Awaitable[IssuedCertificate]] | None = None
         #: Called when this server becomes the leader.
         self.on_elected: Callable[[], None] = lambda: None

@@ -1,6 +1,6 @@
 """The certificate authority with which the servers sign for client agents (`auto_encrypt`).
 
-There is no query for it: its key leaves the servers only in a snapshot.
+Only its certificate can be queried: its key leaves the servers only in a snapshot.
 """
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ from typing import ClassVar
 
 import msgspec
 
-from registry.state.access import servers_only
-from registry.state.base import Command, Transaction
+from registry.state.access import any_token, servers_only, unfiltered
+from registry.state.base import Command, Query, Transaction
 from registry.state.tables import Table
 from registry.storage.store import Reader
 
 _KEY = "agents"
+_TOPIC = ("authority",)
 
 
 class AgentAuthority(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,4 +47,20 @@ class CreateAuthority(Command, frozen=True, kw_only=True, tag="authority-create"
         if _TABLE.get(tx, _KEY) is not None:
             return False
         _TABLE.put(tx, self.authority, _KEY)
+        tx.touch(_TOPIC)
         return True
+
+
+class GetAuthorityCertificate(Query, frozen=True, kw_only=True, tag="authority-certificate"):
+    """The certificate as PEM text, or None if there is no authority yet."""
+
+    waits_for = (_TOPIC,)
+    ignores_token = True
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, str | None]:
+        # No command replaces the authority, so its index only has to exceed that of "none", 1.
+        authority = stored_authority(reader)
+        return (2, authority.certificate) if authority else (0, None)

@@ -29,6 +29,8 @@ from registry.storage.store import Reader
 #: All of them together take about 7 MB.
 ROWS_MAX: Final = 1 << 18
 
+_WITHOUT_ROWS: Final = ("kv", "kv-tree", "authority", ALL[0])
+
 _READS: Final = frozenset(
     {
         *(queries.ListServices, queries.ServiceNodes, queries.NodeServices),
@@ -52,7 +54,7 @@ def _row(topic: Topic) -> str:
 
 def note_subjects(tx: Transaction) -> None:
     """Store the index of the command that `tx` has just run for its topics."""
-    topics = [each for each in tx.command_topics() if each[0] not in ("kv", "kv-tree", ALL[0])]
+    topics = [each for each in tx.command_topics() if each[0] not in _WITHOUT_ROWS]
     if topics and has_level(tx, SUBJECTS_LEVEL):
         for topic in dict.fromkeys(topics):
             tx.mark_changed(_row(topic))

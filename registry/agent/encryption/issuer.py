@@ -35,7 +35,7 @@ class CertificateIssuer:
     def __init__(self, server: Server, config: AgentConfig) -> None:
         self._server = server
         self.configure(config)
-        server.on_certificate = self._issue
+        server.on_certificate, server.on_authority = self._issue, self._authority
         server.network.rpc.applicant_methods = {CertificateCall.method, WITH_TOKEN}
         server.network.rpc.security.accepting_issued = self._context
 

@@ -422,6 +422,9 @@ class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
         rights.validate("keyring", "", "read" if self.operation is KeyOperation.LIST else "write")
 
 
+NO_ISSUER: Final = "the leader does not have auto_encrypt.allow_tls"
+
+
 class IssuedCertificate(msgspec.Struct, frozen=True, array_like=True):
     """A certificate and that of its authority, as PEM text."""
 
@@ -442,6 +445,14 @@ class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=Tru
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         rights.enforced.validate("node", self.node, "write")  # a certificate outlasts observe mode
+
+
+class AuthorityCall(LeaderCall[str], frozen=True, array_like=True):
+    """Asks for the certificate of the authority of `auto_encrypt`, which is created if missing."""
+
+    method = "authority"
+    authorize = any_token
+    ignores_token = True
 
 
 # Calls about other datacenters

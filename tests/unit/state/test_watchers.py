@@ -23,6 +23,7 @@ import pytest
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
 from registry.state.acl import explaining, grants, legacy, login, policies, replicas, tokens
+from registry.state.authority import GetAuthorityCertificate
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.flapping import FlappingChecks
@@ -155,6 +156,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     ListConfigEntries: asked(ListConfigEntries, kind=("ingress-gateway", "service-defaults")),
     GatewayServices: asked(GatewayServices, gateway=("gateway", "web")),
     GetAutopilot: asked(GetAutopilot),
+    GetAuthorityCertificate: asked(GetAuthorityCertificate),
 }
 
 ACL_LINKS = (AclLink(ACL_IDS[0]), AclLink(name=ACL_NAMES[0]))

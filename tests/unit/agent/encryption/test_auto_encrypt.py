@@ -145,3 +145,29 @@ async def test_even_the_key_of_the_issuing_authority_makes_no_server(
         for purpose in TlsPurpose:
             with pytest.raises(Unreachable, match=r"unknown ca|certificate of a server"):
                 await connected(server, dialling_for(purpose, forged), "for raft").__aenter__()
+
+
+async def test_the_authority_is_served_without_a_token(
+    authority: FileAuthority, tmp_path: Path
+) -> None:
+    paths = ("/v1/connect/ca/roots", "/v1/agent/connect/ca/roots")
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": "root", "agent": "root"}}
+    keys = {"ca_file": str(authority.file), "auto_encrypt": {"tls": True}, "acl": acl}
+    async with agent_in_process(config=authority.issue() | ISSUING | {"acl": acl}) as server:
+        first = (await server.http.get(paths[0])).raise_for_status()  # before any applicant
+        (root,) = first.json()["Roots"]
+        assert (root["ID"], root["Active"]) == (first.json()["ActiveRootID"], True)
+        assert "PRIVATE KEY" not in first.text
+        async with member(tmp_path / "web", keys, server) as client:
+            (await client.http.put("/v1/kv/a?token=root")).raise_for_status()
+            assert root["RootCert"] == (tmp_path / "web/auto_encrypt/ca.pem").read_text()
+            for path in paths:
+                assert (await client.http.get(path)).json() == first.json()
+            assert (await client.http.get(f"{paths[0]}?pem=true")).text == root["RootCert"]
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.2):
+                await server.http.get(f"{paths[1]}?index={first.headers['X-Consul-Index']}")
+    async with agent_in_process() as plain:
+        for path in paths:
+            response = await plain.http.get(path)
+            assert (response.status_code, response.text) == (404, "")
