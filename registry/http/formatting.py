@@ -75,12 +75,12 @@ async def format_body(response: ApiResponse, pretty: bool, accept_encoding: str 
             response.body, response.pieces = b"".join(response.pieces), None
         response.headers += _GZIP_HEADERS if gzip else _PLAIN_HEADERS
     elif gzip and len(response.body) > LONG_BODY_BYTES:
-        await asyncio.to_thread(format_short_body, response, pretty, accept_encoding)
+        await asyncio.to_thread(_format_whole_body, response, pretty, accept_encoding)
     else:
-        format_short_body(response, pretty, accept_encoding)
+        _format_whole_body(response, pretty, accept_encoding)
 
 
-def format_short_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
+def _format_whole_body(response: ApiResponse, pretty: bool, accept_encoding: str | None) -> None:
     """Like `format_body`, in one step, for a response without pieces."""
     if response.body and response.is_json:
         response.body = _format_json(response.body, pretty) + (b"\n" if pretty else b"")

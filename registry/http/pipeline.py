@@ -35,10 +35,8 @@ from registry.http.api import (
 )
 from registry.http.caching import AnswerCache
 from registry.http.errors import to_response
-from registry.http.formatting import encode_head, format_body, format_short_body
+from registry.http.formatting import encode_head, format_body
 from registry.http.kept.answers import KeptAnswers, Repetition
-from registry.http.kept.first_reads import KEY_PATTERN, FirstReads
-from registry.http.kept.repeated_writes import RepeatedWrite, RepeatedWrites
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.reads import NOTHING_READ
@@ -46,7 +44,6 @@ from registry.http.request_metrics import RequestMetrics
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
 from registry.http.subjects import Subject, Subjects
 from registry.http.targets import resolve
-from registry.http.targets import write as write_command
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
 from registry.shares import ErrorQuota
@@ -63,7 +60,7 @@ NOT_REDIRECTED = (
 )
 
 #: A PUT to these paths introduces the name that follows.
-_NEW_NAMES = (KEY_PATTERN, "/v1/event/fire/", "/v1/agent/join/")
+_NEW_NAMES = ("/v1/kv/", "/v1/event/fire/", "/v1/agent/join/")
 
 #: Endpoints at which Consul sends the index headers also with a denial.
 _INDEXED_DENIALS = tuple(
@@ -138,7 +135,6 @@ class RequestPipeline:
     ) -> None:
         self.agent = agent
         self._kept: KeptAnswers | None = None
-        self._writes: RepeatedWrites | None = None
         self.cache = AnswerCache()
         self._shared = SharedReads()
         self._error_quota = ErrorQuota(logger)
@@ -183,16 +179,12 @@ class RequestPipeline:
         """Drop the kept answers: they depend on the settings, the plugins and the default token."""
         if self._kept is not None:
             self._kept.close()
-        config, self._kept, self._writes = self.agent.config, None, None
+        config, self._kept = self.agent.config, None
         # A rate limit counts each read at the backend.
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.kept_answers_mb and config.limits.rpc_rate < 0 and not limits_reads:
             finish = self._finish if self._middleware is None else None
-            # With a blocked path or a plugin's route among them, keys are not all alike.
-            differ = config.http_config.block_endpoints or self.router.has_routes_below(KEY_PATTERN)
-            first_reads = None if differ else FirstReads(self._finish_short)
-            self._kept = KeptAnswers(self.agent, finish, self._timer, first_reads)
-            self._writes = None if differ else RepeatedWrites(config.limits.kv_max_value_size)
+            self._kept = KeptAnswers(self.agent, finish, self._timer)
 
     def _set_gauges(self, metrics: Metrics) -> None:
         if self._kept is not None:
@@ -209,24 +201,6 @@ class RequestPipeline:
         if self._kept is None or logger.isEnabledFor(logging.DEBUG):
             return None
         return self._kept.repeat(packet, round_began_s)
-
-    def find_write(self, packet: bytes, address: str) -> RepeatedWrite | None:
-        """Like `RepeatedWrites.find`. None means that the request needs `answer`."""
-        if self._writes is None or not self._writes.models or logger.isEnabledFor(logging.DEBUG):
-            return None
-        return self._writes.find(packet, address)
-
-    async def repeat_write(self, write: RepeatedWrite, client: tuple[str, int]) -> ApiResponse:
-        """Like `answer`, for a result of `find_write`."""
-        started_s, response = time.perf_counter(), write.success
-        try:
-            await write_command(write.model, write.command)
-        except Exception as problem:  # every error gets a response
-            request = msgspec.structs.replace(write.model, client=client)
-            response = self._error_response(request, KEY_PATTERN.encode() + write.key, b"", problem)
-            await self._finish(request, response)
-        self._timer("PUT", KEY_PATTERN)((time.perf_counter() - started_s) * 1000)
-        return response
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
         """Return the finished response. Errors of handlers become responses, too."""
@@ -258,19 +232,10 @@ class RequestPipeline:
             return False
         return method == "PUT" and path.startswith(_NEW_NAMES)
 
-    def _is_pretty(self, request: ApiRequest) -> bool:
-        return PRETTY.of(request) if PRETTY.name in request.query.names else self._pretty_by_default
-
     async def _finish(self, request: ApiRequest, response: ApiResponse) -> None:
-        await format_body(
-            response, self._is_pretty(request), request.headers.get("accept-encoding")
-        )
-        self._with_head(response)
-
-    def _finish_short(self, request: ApiRequest, response: ApiResponse) -> None:
-        format_short_body(
-            response, self._is_pretty(request), request.headers.get("accept-encoding")
-        )
+        is_chosen = PRETTY.name in request.query.names
+        pretty = PRETTY.of(request) if is_chosen else self._pretty_by_default
+        await format_body(response, pretty, request.headers.get("accept-encoding"))
         self._with_head(response)
 
     def _with_head(self, response: ApiResponse) -> ApiResponse:
@@ -306,7 +271,6 @@ class RequestPipeline:
         hosts, headers = self._allowed_hosts, incoming.headers
         is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
         is_seen = is_foreign or self._middleware is not None or self.sees_each_request
-        packet, writes = b"" if is_seen else incoming.packet, self._writes
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
@@ -322,7 +286,7 @@ class RequestPipeline:
             pattern=match.endpoint.pattern,
             shared=self._shared,
             kept=self._kept,
-            packet=packet if incoming.method == "GET" else b"",
+            packet=incoming.packet if incoming.method == "GET" and not is_seen else b"",
             send_early=None if is_seen else incoming.send_early,
         )
         try:
@@ -347,9 +311,6 @@ class RequestPipeline:
             logger.debug("Request finished: %s latency=%s", described, format_duration(took_ns))
         if not response.head:
             await self._finish(request, response)
-        is_plain_write = packet.startswith(b"PUT /v1/kv/") and not incoming.query
-        if is_plain_write and writes is not None and response.status == 200:
-            writes.learn(packet, request, response)
         return response
 
     async def _handle_safely(

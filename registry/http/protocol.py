@@ -32,7 +32,6 @@ from registry.http.api import TEXT_TYPE, ApiResponse
 from registry.http.deadlines import Deadlines
 from registry.http.formatting import STATUS_LINES, encode_head
 from registry.http.host_header import host_of
-from registry.http.kept.repeated_writes import RepeatedWrite
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
 from registry.listener import Accepted
@@ -156,7 +155,6 @@ class _Exchange(msgspec.Struct):
     headers: dict[str, str]
     keep_alive: bool
     expects_continue: bool
-    write: RepeatedWrite | None = None  # if set, the request was not parsed
     unread: list[bytes] = []  # parts of the request's body
     body_begun_s: float = 0.0
     body_bytes: int = 0
@@ -262,11 +260,8 @@ class ApiProtocol(asyncio.Protocol):
             self._count_requests(len(data))
             return
         is_alone = self._is_alone(data)
-        if not is_alone:
-            self._take_packet(data, is_alone)
-        elif data[:4] != b"GET ":
-            self._take_write(data)
-        elif isinstance(found := self._pipeline.repeat(data), ApiResponse):
+        found = self._pipeline.repeat(data) if is_alone else None
+        if isinstance(found, ApiResponse):
             self._write_kept(found, data)
         elif found is not None:
             self._held, self._round = data, found
@@ -290,14 +285,6 @@ class ApiProtocol(asyncio.Protocol):
             and not self._postponed
             and len(data) <= _PACKET_BYTES_MAX
         )
-
-    def _take_write(self, data: bytes) -> None:
-        if (write := self._pipeline.find_write(data, self._client[0])) is None:
-            self._take_packet(data, is_alone=True)
-            return
-        self._queue.append(_Exchange("PUT", write.key, "1.1", {}, True, False, write))
-        self.deadline_s, self._url = 0.0, b"/"
-        self._turns.run(self._start)
 
     def _write_kept(self, response: ApiResponse, packet: bytes) -> None:
         if self._needs_slices(response.body):
@@ -554,12 +541,9 @@ class ApiProtocol(asyncio.Protocol):
             return  # abandoned, perhaps for a broken body; the cancellation may come later
         current_caller.set(self._accepted.caller)
         try:
-            if exchange.write is not None:
-                response = await self._pipeline.repeat_write(exchange.write, self._client)
-            else:
-                if len(exchange.target) > _SHORT_URL_BYTES:
-                    await take_turn(len(exchange.target))
-                response = await self._pipeline.answer(self._incoming(exchange))
+            if len(exchange.target) > _SHORT_URL_BYTES:
+                await take_turn(len(exchange.target))
+            response = await self._pipeline.answer(self._incoming(exchange))
             if response.stream is not None:
                 await self._send_stream(exchange, response, response.stream)
             elif not exchange.has_started:

@@ -95,9 +95,6 @@ class Router:
     def endpoint(self, pattern: str) -> RoutedPattern | None:
         return self._patterns.get(pattern)
 
-    def has_routes_below(self, pattern: str) -> bool:
-        return any(each != pattern and each.startswith(pattern) for each in self._patterns)
-
     def endpoints(self) -> list[RoutedPattern]:
         """Return all loaded endpoints, sorted by pattern."""
         return [self._patterns[pattern] for pattern in sorted(self._patterns)]

@@ -240,12 +240,6 @@ async def _entry(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiRespon
         rights = await request.agent.rights()
         decision = rights.explain(Need("key", request.argument, "read-secret"))
         raise _HIDDEN.error(key) from PermissionDenied(decision=decision)
-    return entry_response(request, key, meta)
-
-
-def entry_response(request: ApiRequest, key: bytes, meta: ReadResult) -> ApiResponse:
-    """Return the response for a key that exists. Of the request, only the parameters count."""
-    entry: KvEntry = meta.value
     if _RAW.of(request):
         value = plain_value(entry.value)
         content_type = TEXT_TYPE if value else ""  # an empty value has no content type

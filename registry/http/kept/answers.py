@@ -1,7 +1,6 @@
 """Answers a read with the least work that gives the same bytes.
 
     the same packet as before         `repeat`, before any parsing
-    the same, but for another key     `repeat`, with `first_reads`
     the same question as before       `_current`, after the pipeline's rules and the plugins
     another server has to answer      `_current`: equal questions of one turn share one call
     a blocking read                   `_watch`: equal ones share one read
@@ -25,14 +24,13 @@ from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NotLeader
 from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render
-from registry.http.kept.first_reads import FirstReads
 from registry.http.kept.table import AnswerTable, KeptAnswer, Question
 from registry.http.kept.watchers import WatcherGroups
 from registry.server.reading.answer_source import NOT_ADMITTED, AnswerSource, lasting_topics
 from registry.server.reading.reads import Reads
 from registry.server.reading.shared_reads import SharedReads
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.kv import KvEntry, KvGet
+from registry.state.kv import KvEntry
 from registry.state.topics import Topic
 
 #: A response; or a quorum round, after which there may be one; or None.
@@ -75,14 +73,13 @@ class KeptAnswers:
         agent: AgentFacade,
         finish: Callable[[ApiRequest, ApiResponse], Awaitable[None]] | None,
         timer_of: Callable[[str, str], Callable[[float], None]],
-        first_reads: FirstReads | None,
     ) -> None:
         """`finish` gives a response its final bytes. It is None if plugins may change responses.
 
         `timer_of` returns the metric of a method and a pattern.
         """
         self._datacenter, self._finish, self._timer_of = agent.datacenter, finish, timer_of
-        self._source, self._first_reads = agent.answer_source, first_reads
+        self._source = agent.answer_source
         self._table = AnswerTable(agent.config.performance.kept_answers_mb << 20)
         self._shared = SharedReads()
         self._groups = WatcherGroups()
@@ -113,31 +110,16 @@ class KeptAnswers:
         `time.perf_counter` of its start.
         """
         kept, source = self._table.by_packet.get(packet), self._source
-        if source is None:
+        if kept is None or source is None:
             return None
         started_s = round_began_s or time.perf_counter()
-        if kept is None:
-            if (kept := self._read_first(source, packet)) is None:
-                return None
-        elif kept.options.mode == "consistent" and not round_began_s:
+        if kept.options.mode == "consistent" and not round_began_s:
             return None if source.admit(kept.options) == NOT_ADMITTED else source.begin_round()
-        elif not self._use(source, kept):
+        if not self._use(source, kept):
             return None
         assert kept.timer is not None, "it is set with the first packet"
         kept.timer((time.perf_counter() - started_s) * 1000)
         return kept.response
-
-    def _read_first(self, source: AnswerSource, packet: bytes) -> KeptAnswer | None:
-        if self._first_reads is None or (kept := self._first_reads.read(source, packet)) is None:
-            return None
-        self._misses += 1
-        # Other kinds of clients may have packets that lead to the same answer.
-        known = self._table.by_question.get(kept.question)
-        if known is None or known.timer is None or known.rights is not kept.rights:
-            self._table.add(known := kept)
-            self._table.complete(kept)
-        self._table.link(packet, known)
-        return kept
 
     def _use(self, source: AnswerSource, kept: KeptAnswer) -> bool:
         """Whether an answer of the table may be sent now. If so, update and count it."""
@@ -176,8 +158,6 @@ class KeptAnswers:
             if request.packet and response.pieces is None:
                 kept.timer = self._timer_of(request.method, request.pattern)
                 self._table.link(request.packet, kept)
-                if type(query) is KvGet and self._first_reads is not None and kept.rights:
-                    self._first_reads.learn(request, kept)
         return response if self._finish is not None else _copy_for_plugins(response)
 
     async def _current(self, read: _Read, options: ReadOptions) -> KeptAnswer:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from registry.errors import StorageError, TokenNotFound
+from registry.errors import TokenNotFound
 from registry.server.reading.reads import is_fresh_enough
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.catalog.records import service_topic
@@ -93,22 +93,6 @@ class AnswerSource:
             return gate.clearance(token)
         except TokenNotFound:
             return None
-
-    def read_key(self, key: bytes, options: ReadOptions, token: str) -> ReadResult | None:
-        """Read a key at once. None unless it exists, is no secret, and the token clearly may."""
-        query, gate, contact_ms = KvGet(key=key), self._gate, self.admit(options)
-        if contact_ms == NOT_ADMITTED or not (gate is None or gate.passes_read(query, token)):
-            return None
-        try:
-            index, entry = query.run(self.machine.reader)
-        except StorageError as cause:
-            self.reads.on_failure(cause)
-            return None
-        if entry is None or type(entry.value) is not bytes:
-            return None
-        self.count(1)
-        index = max(index, self.machine.index_floor)
-        return ReadResult(index=index, value=entry, last_contact_ms=contact_ms, mode=options.mode)
 
     def may_show_secret(self, query: Query, value: Any) -> bool:
         """Whether a result may contain a decrypted secret, which must not stay in memory."""

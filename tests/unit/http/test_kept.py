@@ -19,7 +19,6 @@ from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
 from registry.http.api import ApiResponse
-from registry.http.kept.repeated_writes import _SPLIT
 from registry.http.kept.table import PACKETS_MAX, AnswerTable
 from registry.http.kept.watchers import WOKEN_AT_ONCE, WatcherGroups
 from registry.http.server import HttpServer
@@ -161,48 +160,12 @@ async def test_pipelined_requests_keep_their_number_and_order(single: Server) ->
         assert [(await wire.response()).status for _ in range(2)] == [404, 200]
 
 
-async def test_only_plain_keys_are_read_without_parsing(single: Server) -> None:
-    keys = {"b": True, "b/c.d/": True, "b//c": False, "b/../a": False, "%61": False, "b#c": False}
-    async with api_of(single) as (api, kept), api_of(single, 0) as (_, plain):
-        await kept.request(get("kv/a"))
-        for key, is_plain in keys.items():
-            await single.write(KvSet(key=key.encode(), value=b"<2>"))
-            packet = get(f"kv/{key}")
-            assert (api.request_pipeline.repeat(packet) is not None) == is_plain
-            assert undated(await kept.request(packet)) == undated(await plain.request(packet))
-
-
 def put(key: str, value: bytes, header: str = "A: b") -> bytes:
     head = f"PUT /v1/kv/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(value)}"
     return f"{head}\r\n{header}\r\n\r\n".encode() + value
 
 
-async def test_repeated_writes_equal_parsed_ones(single: Server) -> None:
-    chance, repeated = random.Random(SEED), 0
-    keys = "a", "b/c.d/", "b//c", "%61", "a?cas=0", "a?flags=3", "b#c"
-    headers = "A: b", "Accept-Encoding: gzip", "X-Consul-Namespace: n", "Origin: http://else.where"
-    async with api_of(single) as (api, kept), api_of(single, 0) as (_, plain):
-        for _ in range(200):
-            value = chance.choice((b"", b"\r\n\r\n", put("c", b""), chance.randbytes(999)))
-            packet = put(chance.choice(keys), value, chance.choice(headers))
-            repeated += api.request_pipeline.find_write(packet, "127.0.0.1") is not None
-            assert api.request_pipeline.find_write(packet, "127.0.0.2") is None
-            found, expected = [
-                [undated(await wire.request(each)) for each in (packet, get("kv/?recurse"))]
-                for wire in (kept, plain)
-            ]
-            assert found == expected, (f"{SEED=}", packet)
-    assert repeated > 5
-
-
-def test_only_the_first_length_of_a_write_is_tried() -> None:
-    """Trying each one took a millisecond for a hostile packet of 2 KiB."""
-    packet = put("a", b"1")
-    assert _SPLIT(packet)
-    assert not _SPLIT(packet.replace(b"Host:", b"Content-Length:"))
-
-
-async def test_a_repeated_write_is_one_whole_request(single: Server) -> None:
+async def test_a_read_stays_behind_a_write_however_the_packets_are_split(single: Server) -> None:
     async with api_of(single) as (api, wire):
         for _ in range(2):
             await wire.request(put("a", b"1"))
@@ -235,7 +198,7 @@ async def test_a_repeated_write_needs_its_right_and_obeys_the_limit() -> None:
             assert await status("app/a") == 403
 
 
-async def test_a_model_does_not_open_other_keys() -> None:
+async def test_a_cached_key_does_not_open_other_keys() -> None:
     keys = ("app/a", "app/a", "app/b", "other")
 
     async def statuses(api: Guarded) -> list[int]:
