@@ -154,7 +154,7 @@ class ClientRole(AgentRole):
             RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
         )
         self._connections.cluster = self._cluster.id
-        self._connections.on_other_cluster = self._check_server
+        self._connections.foreign_servers.subscribe(self._check_server)
         self.backend = self.datacenters = ClientBackend(
             self._connections,
             hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
@@ -259,7 +259,6 @@ class ServerRole(AgentRole):
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
         self.security = self.server.network.rpc.security
-        self.server.network.rpc.count = metrics.count
         ServerGauges(self.server, metrics)
         self._issuer = None
         if config.auto_encrypt.allow_tls:
@@ -406,7 +405,9 @@ def _make_server(
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
         recover_from_file(data_dir / "raft", store, machine, node_id)
-    network = ServerNetwork(network_settings(config, node_id, RpcSecurity(security_rules(config))))
+    network = ServerNetwork(
+        network_settings(config, node_id, RpcSecurity(security_rules(config))), metrics
+    )
     engines = _LogEngines(plugins, config.first_engine)
     driver = RaftDriver(
         server_id=node_id,
@@ -420,7 +421,7 @@ def _make_server(
         open_log=engines.open_log,
         recorder=metrics,
     )
-    driver.on_configuration = engines.report_mismatch
+    driver.configurations.subscribe(engines.report_mismatch)
     node = node_registration(config, node_id)
     facts = LocalServerFacts(
         node_id=node_id,

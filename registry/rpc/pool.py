@@ -23,6 +23,7 @@ from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGre
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
 from registry.tasks import shielded
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.rpc")
 
@@ -86,8 +87,8 @@ class Pool:
         self._random = rng or random.Random()
         #: The id of this agent's cluster. Servers of other clusters refuse new connections.
         self.cluster = ""
-        #: Called with the address of a server that has refused for that reason.
-        self.on_other_cluster: Callable[[str], None] = lambda address: None
+        #: The address of each server that has refused for that reason.
+        self.foreign_servers = Publisher[str]()
         self._dial_peer = dial_peer or (
             lambda address: dial(
                 address,
@@ -244,7 +245,7 @@ class Pool:
             self._count_missing_hellos(peer, problem)
             self._report_handshake(peer, problem)
             if isinstance(problem, Declined) and _OTHER_CLUSTER in str(problem):
-                self.on_other_cluster(address)
+                self.foreign_servers.publish(address)
             pause = peer.backoff.failed(self._clock())
             logger.debug(
                 "peer is not reached: peer=%s error=%s pause=%.3f", address, problem, pause

@@ -42,6 +42,7 @@ from registry.rpc.faults import fault_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
 from registry.shares import Budget, CallBudget, Claim, RareWarning, current_caller
+from registry.values.recorder import Recorder
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.channel import AcceptingChannel
@@ -97,6 +98,7 @@ class RpcServer:
     def __init__(
         self,
         hello: Hello,
+        recorder: Recorder,
         *,
         admit: Admit = lambda hello: "",
         identify: Identify | None = None,
@@ -110,8 +112,7 @@ class RpcServer:
         #: The only methods that applicants for a certificate may call.
         self.applicant_methods: set[str] = set()
         self.notices: dict[str, NoticeHandler] = {}
-        #: Called with the name of each metric that increases by one.
-        self.count: Callable[[str], None] = lambda name: None
+        self.count = recorder.count
         #: None if callers need not be identified.
         self.identify = identify
         self.is_blocking = is_blocking

@@ -8,20 +8,20 @@ documents the errors of each call. Only type checkers import this module.
 from __future__ import annotations
 
 from asyncio import Future
-from collections.abc import Callable
 from typing import Any, Protocol
 
 from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Configuration, LogPosition
 from registry.raft.ready import RoleChange
 from registry.raft.shell.reports import EngineHealth, FollowerView
+from registry.values.publisher import Publisher
 
 
 class Consensus(Protocol):
     """Orders writes and admits reads. On a follower, proposals and barriers raise `NotLeader`."""
 
-    #: Called at each change of role or leader, before any waiting request learns of it.
-    on_role_change: Callable[[RoleChange], None]
+    #: Each change of role or leader, before any waiting request learns of it.
+    role_changes: Publisher[RoleChange]
 
     async def run(self) -> None:
         """Apply committed commands until cancelled."""
@@ -61,7 +61,7 @@ class ClusterConsensus(Consensus, Protocol):
 
     server_id: str
     engine_health: EngineHealth
-    on_failure: Callable[[Exception], None]
+    failures: Publisher[Exception]
 
     # The list of servers, and migrations
 

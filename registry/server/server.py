@@ -218,8 +218,9 @@ class Server:
         self.on_elected: Callable[[], None] = lambda: None
         #: Called with the name of a node when an order for its agent was written.
         self.on_order: Callable[[str], None] = lambda node: None
-        driver.on_role_change = self._role_changed
-        driver.on_failure = self.reads.on_failure = lambda cause: self.on_failure(cause)
+        driver.role_changes.subscribe(self._role_changed)
+        self.reads.on_failure = lambda cause: self.on_failure(cause)
+        driver.failures.subscribe(self.reads.on_failure)
         network.transport.attach(driver)
         network.rpc.serve(ServerCalls(self).handlers())
 

@@ -26,6 +26,7 @@ from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
+from registry.values.publisher import Publisher
 
 T = TypeVar("T")
 
@@ -39,12 +40,12 @@ class AlwaysLeader:
     outage = ""
 
     def __init__(self, machine: StateMachine) -> None:
-        self.on_role_change: Callable[[RoleChange], None] = lambda change: None
+        self.role_changes = Publisher[RoleChange]()
         self._machine = machine
         self._indexes = itertools.count(machine.applied_index + 1)
 
     async def run(self) -> None:
-        self.on_role_change(RoleChange(RaftRole.LEADER, 1, self.leader_id, "alone"))
+        self.role_changes.publish(RoleChange(RaftRole.LEADER, 1, self.leader_id, "alone"))
         await asyncio.Future()
 
     def submit(self, data: bytes) -> asyncio.Future[Any]:

@@ -39,6 +39,7 @@ from registry.server.rpc import calls
 from registry.server.rpc.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
+from registry.values.recorder import NullRecorder
 from support.campaign import assert_in_time, size
 from support.chosen_engine import ClusterOnChosenEngine, chosen_arguments
 from support.seeds import seed_from
@@ -254,7 +255,7 @@ async def test_connections_with_false_server_names_have_no_effect(cluster: Agent
     ids = {server.name: node_id(server) for server in cluster.servers}
     (client,) = cluster.clients
     heard: list[bytes] = []
-    listener = RpcServer(Hello("dc1", "stranger"))
+    listener = RpcServer(Hello("dc1", "stranger"), NullRecorder())
     listener.serve({}, {"raft": lambda caller, body: heard.append(body)})
     elsewhere = f"127.0.0.1:{listener.bind('127.0.0.1', 0)}"
     latencies = []

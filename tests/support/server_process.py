@@ -21,6 +21,7 @@ from registry.server.rpc.network import NetworkSettings, ServerNetwork
 from registry.server.server import Server, ServerSettings
 from registry.state.machine import StateMachine
 from registry.storage.rocks import RocksStore
+from registry.values.recorder import NullRecorder
 
 
 def main() -> None:
@@ -50,7 +51,8 @@ def _make(server_id: str, peers: list[RaftServer], data: Path, election_timeout_
             bind_host=host,
             port=int(port),
             advertise_host=host,
-        )
+        ),
+        NullRecorder(),
     )
     driver = RaftDriver(
         server_id=server_id,

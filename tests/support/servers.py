@@ -31,6 +31,7 @@ from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
+from registry.values.recorder import NullRecorder
 from support.engines import RunningEngine
 
 DATACENTER = "dc1"
@@ -110,7 +111,8 @@ class LocalServer:
                 port=int(port),
                 advertise_host=host,
                 pool=RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4),
-            )
+            ),
+            NullRecorder(),
         )
         self.driver = RaftDriver(
             server_id=me.id,

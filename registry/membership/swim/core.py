@@ -78,10 +78,8 @@ class SwimCore:
         context.delegate, context.now_ms = delegate, now_ms
         self._precedence = Precedence(context)
         self._prober = Prober(context, self._precedence)
-        self._precedence.on_suspected = self._prober.challenge
         self._relays = Relays(context)
         self._exchange = Exchange(context, self._precedence)
-        self._precedence.on_joined = self._exchange.count_newcomer
         self._gossip_ms = now_ms + context.rng.random() * self._config.gossip_interval_ms
         self._precedence.add_this_node(_validate_meta(delegate.meta()))
 

@@ -74,6 +74,7 @@ class Exchange:
         self._newcomers = 0
         #: When to do the extra push/pull after a storm. More joins do not change it.
         self._after_storm_ms = math.inf
+        precedence.newcomers.subscribe(lambda _: self._count_newcomer())
 
     @property
     def _interval_ms(self) -> int:
@@ -96,7 +97,7 @@ class Exchange:
             self._newcomers = 0
             self._sync()
 
-    def count_newcomer(self) -> None:
+    def _count_newcomer(self) -> None:
         """Count a node that has joined or returned, and plan an extra push/pull after a storm."""
         self._newcomers += 1
         storm_nodes = max(_STORM_NODES_MIN, len(self._context.nodes) // _STORM_SHARE)

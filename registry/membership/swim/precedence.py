@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import heapq
 import itertools
-from collections.abc import Callable
 
 from registry.membership.interfaces import LeaveSent
 from registry.membership.swim.broadcast import Broadcast
@@ -37,6 +36,7 @@ from registry.membership.swim.wire import (
     SwimNode,
     encode,
 )
+from registry.values.publisher import Publisher
 
 _INCARNATIONS = 1 << 32
 
@@ -48,10 +48,10 @@ class Precedence:
         # top it is recognized, as it does not match the suspicion's deadline, and dropped.
         self._timers: list[tuple[float, int, NodeEntry, Suspicion]] = []
         self._ties = itertools.count()
-        #: Called when another node's message has made this node suspect a node.
-        self.on_suspected: Callable[[NodeEntry], None] = lambda entry: None
-        #: Called when a node has joined or returned.
-        self.on_joined: Callable[[], None] = lambda: None
+        #: Each node that another node's message has made this node suspect.
+        self.suspects = Publisher[NodeEntry]()
+        #: Each node that has joined or returned.
+        self.newcomers = Publisher[NodeEntry]()
 
     # This node.
 
@@ -208,7 +208,7 @@ class Precedence:
         self._broadcast(entry, message)
         if was_gone:
             context.delegate.node_joined(entry.view())
-            self.on_joined()
+            self.newcomers.publish(entry)
         elif old_meta != entry.meta:
             context.delegate.node_updated(entry.view())
 
@@ -240,7 +240,7 @@ class Precedence:
         self._schedule(entry, entry.suspicion)
         self._hurry_if_moved(entry)
         if message.accuser != context.name:
-            self.on_suspected(entry)
+            self.suspects.publish(entry)
 
     def _hurry_if_moved(self, entry: NodeEntry) -> None:
         """Wait for no further accusers of a suspect that has announced another address.

@@ -104,6 +104,7 @@ class Prober:
             ProbeSchedule(self._successor, start_ms + interval_ms / 2, SMALL_POOL_NODES + 1),
         )
         self._challenges: list[Probe] = []
+        precedence.suspects.subscribe(self.challenge)
 
     @property
     def is_probing(self) -> bool:

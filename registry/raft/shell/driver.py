@@ -63,6 +63,7 @@ from registry.raft.shell.startup import CoreStartup
 from registry.raft.shell.strays import StrayMessages
 from registry.storage.store import Store
 from registry.tasks import task_group
+from registry.values.publisher import Publisher
 from registry.values.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.raft")
@@ -104,14 +105,13 @@ class RaftDriver:
         another server.
         """
         settings = settings or RaftSettings()
-        #: Called on the event loop at every change of role or leader, before any waiting request
-        #: learns of it.
-        self.on_role_change: Callable[[RoleChange], None] = lambda change: None
-        #: Called with the cause when consensus has failed. The process must end then: `run` raises
-        #: the same error, but a hanging disk can delay that.
-        self.on_failure: Callable[[Exception], None] = lambda cause: None
-        #: Called at the start, and with each new configuration.
-        self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
+        #: Each change of role or leader, before any waiting request learns of it.
+        self.role_changes = Publisher[RoleChange]()
+        #: The cause when consensus has failed. The process must end then: `run` raises the same
+        #: error, but a hanging disk can delay that.
+        self.failures = Publisher[Exception]()
+        #: The configuration at the start, and each new one.
+        self.configurations = Publisher[Configuration]()
         self.server_id = server_id
         self._settings = settings
         self._machine = machine
@@ -209,11 +209,13 @@ class RaftDriver:
             waiters.refuse(None)
 
     def _report_failure(self, cause: Exception) -> None:
-        self.on_failure(cause)
+        self.failures.publish(cause)
         core = self._core
         if core.role is RaftRole.LEADER:
             # The core is stopped, but the leader's tasks in other modules must end too.
-            self.on_role_change(RoleChange(RaftRole.FOLLOWER, core.term, "", "consensus has ended"))
+            self.role_changes.publish(
+                RoleChange(RaftRole.FOLLOWER, core.term, "", "consensus has ended")
+            )
 
     def _step(self) -> None:
         """Pass the collected input to the core, then execute its `Ready`s until none is left or the
@@ -333,7 +335,7 @@ class RaftDriver:
         self._metrics.role_changed(change.role, change.reason)
         # The leader's other tasks stop before any request learns that leadership is lost (R-68).
         if not self._segments.is_founding:
-            self.on_role_change(change)
+            self.role_changes.publish(change)
         elif change.role is RaftRole.LEADER:
             self._segments.found(self._core, self.change_configuration)
         self._leader_changed.resolve()
@@ -350,7 +352,7 @@ class RaftDriver:
             self._published_configuration = configuration
             self._is_serving = not self._segments.is_founding
             self._transport.set_peers(configuration)
-            self.on_configuration(configuration)
+            self.configurations.publish(configuration)
             self._configuration_changed.resolve()
 
     # -- segments ----------------------------------------------------------------------------

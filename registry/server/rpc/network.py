@@ -19,6 +19,7 @@ from registry.server.rpc.fair_calls import is_blocking
 from registry.server.rpc.identification import Identification
 from registry.server.rpc.raft_transport import RpcTransport, wrong_server
 from registry.values.members import Member, MemberStatus
+from registry.values.recorder import Recorder
 
 #: The longest pause between attempts to reach a Raft peer. After a partition, a server is cut off
 #: until it is dialled again, even if gossip never missed it. There are few peers, so frequent
@@ -47,7 +48,7 @@ class ServerNetwork:
     tasks.
     """
 
-    def __init__(self, settings: NetworkSettings) -> None:
+    def __init__(self, settings: NetworkSettings, recorder: Recorder) -> None:
         self.settings = settings
         self.hello = Hello(
             datacenter=settings.datacenter,
@@ -64,6 +65,7 @@ class ServerNetwork:
         self._identification = Identification(settings.server_id, self.addresses, self.pool)
         self.rpc = RpcServer(
             self.hello,
+            recorder,
             admit=self._admit,
             identify=self._identify,
             is_blocking=is_blocking,

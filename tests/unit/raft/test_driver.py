@@ -351,7 +351,8 @@ class TestOneServer:
         changes: list[RoleChange] = []
         causes: list[Exception] = []
         driver = single(store)
-        driver.on_role_change, driver.on_failure = changes.append, causes.append
+        driver.role_changes.subscribe(changes.append)
+        driver.failures.subscribe(causes.append)
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
             running = group.create_task(_outcome(driver.run()))
             await asyncio.sleep(0)
@@ -522,7 +523,7 @@ class Trio:
             rng=random.Random(server_id),
             **options,
         )
-        driver.on_role_change = lambda change: self.changes.append((server_id, change))
+        driver.role_changes.subscribe(lambda change: self.changes.append((server_id, change)))
         self.network.attach(server_id, driver.receive)
         self.drivers[server_id] = driver
         return driver

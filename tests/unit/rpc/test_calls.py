@@ -30,6 +30,7 @@ from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
+from registry.values.recorder import NullRecorder
 from support.wire import outcome_of
 
 CLIENT = Hello("dc1", "client")
@@ -100,7 +101,9 @@ def handlers() -> Handlers:
 
 def make_server(handlers: Handlers, **options: Any) -> tuple[RpcServer, str]:
     """Return a bound server and its address."""
-    server = RpcServer(SERVER, admit=lambda hello: hello_error(SERVER, hello), **options)
+    server = RpcServer(
+        SERVER, NullRecorder(), admit=lambda hello: hello_error(SERVER, hello), **options
+    )
     names = ("echo", "refuse", "bug", "big", "wait")
     server.serve({name: getattr(handlers, name) for name in names}, {"tell": handlers.tell})
     return server, f"127.0.0.1:{server.bind('127.0.0.1', 0)}"
@@ -375,7 +378,7 @@ async def test_a_connection_accepted_while_the_server_ends_is_closed(steps: int)
         await finish.wait()
         return b""
 
-    server = RpcServer(SERVER)
+    server = RpcServer(SERVER, NullRecorder())
     server.serve({"linger": linger})
     port = server.bind("127.0.0.1", 0)
     async with asyncio.TaskGroup() as group:
@@ -494,11 +497,11 @@ def test_a_port_in_use_gives_a_clear_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(ConfigError, match=rf"listen tcp 127.0.0.1:{port}: bind: address alre"):
-            RpcServer(SERVER).bind("127.0.0.1", port)
+            RpcServer(SERVER, NullRecorder()).bind("127.0.0.1", port)
 
 
 async def test_a_method_has_one_handler_and_a_server_is_bound_first(handlers: Handlers) -> None:
-    server = RpcServer(SERVER)
+    server = RpcServer(SERVER, NullRecorder())
     server.serve({"echo": handlers.echo})
     with pytest.raises(LocalProtocolError):
         server.serve({}, {"echo": handlers.tell})

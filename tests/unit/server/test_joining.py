@@ -36,6 +36,7 @@ from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from registry.values.members import Member, MemberStatus
+from registry.values.recorder import NullRecorder
 from support.pool import DATACENTER, FakePool, server_id, server_member
 from support.servers import until
 
@@ -94,7 +95,8 @@ class Machine:
                 port=port,
                 advertise_host="127.0.0.1",
                 pool=RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4),
-            )
+            ),
+            NullRecorder(),
         )
         network.bind()
         store = self.store = store or MemoryStore()

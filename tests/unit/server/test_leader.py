@@ -38,6 +38,7 @@ from registry.storage.store import Batch
 from registry.values.catalog import Check, CheckSpec, Locality, Service
 from registry.values.members import MemberStatus
 from registry.values.prepared_query import Failover, FailoverTarget, PreparedQuery, ServiceQuery
+from registry.values.recorder import NullRecorder
 from support.local_network import LocalNetwork
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until
@@ -72,7 +73,8 @@ def server_on(store: MemoryStore) -> Server:
             bind_host="127.0.0.1",
             port=0,
             advertise_host=facts.address,
-        )
+        ),
+        NullRecorder(),
     )
     network.bind()
     server = Server(ServerSettings(facts), machine, driver, network)

@@ -22,6 +22,7 @@ from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Goodbye, Hello, RpcRequest, Side, Stream
+from registry.values.recorder import NullRecorder
 from support.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
 from support.secure_agents import config_of, security_of, until
 
@@ -37,7 +38,7 @@ async def echo(caller: Caller, body: bytes) -> bytes:
 async def listening(keys: Keys) -> AsyncIterator[tuple[RpcServer, int]]:
     keys = {"server": True, **keys}
     settings = network_settings(config_of(keys), "id", security_of(keys))
-    server = RpcServer(HELLO, settings=settings.rpc)
+    server = RpcServer(HELLO, NullRecorder(), settings=settings.rpc)
     server.serve({"echo": echo})
     port = server.bind("127.0.0.1", 0)
     async with asyncio.TaskGroup() as group:

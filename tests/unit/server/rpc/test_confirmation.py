@@ -15,6 +15,7 @@ from registry.raft.shell.reports import FollowerView
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.server.rpc.confirmation import LEARNERS_MAX, Confirmation
+from registry.values.recorder import NullRecorder
 
 LEADER = Hello("dc1", "a", "id-a", "127.0.0.1:1")
 SILENT = "127.0.0.1:1"
@@ -46,7 +47,7 @@ async def asking(consensus: Consensus | None = None) -> AsyncIterator[Confirmati
 @asynccontextmanager
 async def server(server_id: str) -> AsyncIterator[str]:
     """The address of a running server with this id."""
-    answering = RpcServer(Hello("dc1", "b", server_id))
+    answering = RpcServer(Hello("dc1", "b", server_id), NullRecorder())
     port = answering.bind("127.0.0.1", 0)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(answering.run())

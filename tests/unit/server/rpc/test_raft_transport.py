@@ -30,6 +30,7 @@ from registry.server.rpc.raft_transport import encode_message
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
+from registry.values.recorder import NullRecorder
 from support.pool import server_member
 from support.servers import LocalCluster, cluster_of, until
 from support.state import checksum
@@ -68,7 +69,8 @@ class End:
                 port=port,
                 advertise_host="127.0.0.1",
                 pool=RpcPoolSettings(ping_interval_s=0.05, silence_max_s=0.5),
-            )
+            ),
+            NullRecorder(),
         )
         self.network.transport.attach(self.receiver)
 

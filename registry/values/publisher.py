@@ -1,0 +1,23 @@
+"""Events of one kind, for objects that are created after the object that causes them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class Publisher(Generic[T]):
+    """Passes each event to all subscribers at once, in the order in which they subscribed."""
+
+    def __init__(self) -> None:
+        self._subscribers: list[Callable[[T], object]] = []
+
+    def subscribe(self, subscriber: Callable[[T], object]) -> None:
+        """Call `subscriber` with each later event. Its errors are raised by `publish`."""
+        self._subscribers.append(subscriber)
+
+    def publish(self, event: T) -> None:
+        for subscriber in self._subscribers:
+            subscriber(event)
