@@ -284,13 +284,15 @@ class CallBudget:
         if blocks:
             return await self.blocking.run(caller, 1 + (size >> 10), work)
         size += CALL_BYTES
+        # A large KV value may exceed the whole budget. It counts as half, so two can be at work.
+        held, size = size, min(size, 2 * self._caller_bytes_max)
         # One small call of each caller never waits, even if the calls of others take long.
         is_first = size <= 2 * CALL_BYTES and caller not in self._working_bytes
         fits = size <= self._free_bytes and self._is_within_share(caller, size)
         if is_first or (fits and caller not in self._queues):
             self._begin(caller, size)
         else:
-            await self._wait_for_turn(caller, size)
+            await self._wait_for_turn(caller, size, held)
         try:
             return await work()
         finally:
@@ -311,11 +313,11 @@ class CallBudget:
         if self._queues:
             self._give_turns()
 
-    async def _wait_for_turn(self, caller: CallerPath, size: int) -> None:
+    async def _wait_for_turn(self, caller: CallerPath, size: int, held: int) -> None:
         turn = asyncio.Event()
         self._queues.setdefault(caller, OrderedDict())[turn] = size
         try:
-            await self.queued.run(caller, size, turn.wait, QUEUED_S_MAX)
+            await self.queued.run(caller, held, turn.wait, QUEUED_S_MAX)
         except BaseException:
             if turn.is_set():
                 self._end(caller, size)

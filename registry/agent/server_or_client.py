@@ -39,7 +39,7 @@ from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServerSettings
-from registry.rpc.stream import Hello
+from registry.rpc.stream import ConnectionLimits, Hello
 from registry.server.change_feed import RowView
 from registry.server.members import server_of, servers_of
 from registry.server.reconcile import LocalServerFacts
@@ -525,6 +525,7 @@ def network_settings(
     config: AgentConfig, node_id: str, security: RpcSecurity | None = None
 ) -> NetworkSettings:
     """Return the addresses of a server's RPC listener, and its limits."""
+    call_bytes = config.limits.value_room.call_bytes
     return NetworkSettings(
         datacenter=config.datacenter,
         node_name=config.node_name,
@@ -535,6 +536,8 @@ def network_settings(
         rpc=RpcServerSettings(
             handshake_timeout_s=config.limits.rpc_handshake_timeout_ns / SECOND,
             connections_per_address_max=config.limits.rpc_max_conns_per_client,
+            limits=ConnectionLimits(request_bytes_max=call_bytes),
+            unfinished_bytes_max=max(RpcServerSettings().unfinished_bytes_max, 8 * call_bytes),
             security=security,
         ),
         pool=RpcPoolSettings(security=security),
@@ -544,7 +547,11 @@ def network_settings(
 def raft_settings(config: AgentConfig) -> RaftSettings:
     """Return the timing of consensus, and when its log is compacted."""
     settings = RaftSettings.scaled(config.performance.raft_multiplier)
+    entry_bytes = config.limits.value_room.entry_bytes
     return RaftSettings(
+        entry_bytes_max=entry_bytes,
+        # `CallBudget` lets two of the largest commands work at once. Small ones must still fit.
+        proposal_bytes_max=max(settings.proposal_bytes_max, 3 * entry_bytes),
         election_timeout_ms=(
             DEV_ELECTION_TIMEOUT_MS if config.dev_mode else settings.election_timeout_ms
         ),

@@ -24,9 +24,7 @@ from registry.config.mistakes import KeyProblem, Mistakes
 from registry.config.rules import config_warnings, validate_config
 from registry.config.values import DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
-
-#: What fits into an entry of the log. The request of a transaction has the values in base64.
-_SIZES_MAX = {"kv_max_value_size": 1 << 20, "txn_max_req_len": 1408 << 10}
+from registry.values.value_room import LARGEST, USUAL
 
 #: The tags that the agent adds to `tagged_addresses`, and the fields that they repeat.
 OWN_ADDRESSES = {
@@ -67,15 +65,10 @@ def settle(
     values, warnings = with_tls_defaults(values), list[str | Finding]()
     base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
-    for name, most in _SIZES_MAX.items():
-        if getattr(config.limits, name) > most:
-            config = replace(config, limits=replace(config.limits, **{name: most}))
-            if values.get("limits", {}).get(name, 0) > most:
-                reason = "one entry of the replicated log holds no more"
-                warnings.append(f"limits.{name} is lowered to {most} bytes: {reason}")
     for path in _ZERO_IS_DEFAULT:
         if attrgetter(path)(config) == 0:
             config = with_field_of(config, base, path)
+    config = _with_room_for_values(config, values.get("limits", {}), warnings)
     for path in _ALWAYS_LIMITED:
         if attrgetter(path)(config) <= 0:
             config = with_field_of(config, base, path)
@@ -91,6 +84,26 @@ def settle(
         raise _with_other_errors(problem, values, host, dev=dev) from None
     validate_config(config)
     return config, [*warnings, *config_warnings(config)]
+
+
+def _with_room_for_values(
+    config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
+) -> AgentConfig:
+    """Lower the sizes to what the log carries, and give a leader the time that they need."""
+    room = LARGEST if config.log_engine == "raft" else USUAL
+    sizes = {"kv_max_value_size": room.value_bytes, "txn_max_req_len": room.txn_bytes}
+    for name, most in sizes.items():
+        if getattr(config.limits, name) > most:
+            config = replace(config, limits=replace(config.limits, **{name: most}))
+            if given.get(name, 0) > most:
+                reason = f"one entry of the log holds no more on {config.log_engine}"
+                warnings.append(f"limits.{name} is lowered to {most} bytes: {reason}")
+    least = config.limits.value_room.raft_multiplier_min
+    if config.server and not config.dev_mode and 0 < config.performance.raft_multiplier < least:
+        config = replace(config, performance=replace(config.performance, raft_multiplier=least))
+        reason = "heartbeats wait behind values as large as kv_max_value_size or txn_max_req_len"
+        warnings.append(f"performance.raft_multiplier is raised to {least}: {reason}")
+    return config
 
 
 def _with_other_errors(

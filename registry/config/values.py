@@ -20,6 +20,7 @@ from registry.plugins.settings import PluginSelection
 from registry.values.bounds import Unsigned
 from registry.values.catalog import Locality
 from registry.values.durations import HOUR, MILLISECOND, MINUTE, SECOND
+from registry.values.value_room import ValueRoom
 
 # Marks for annotations. Each sets a field of `key_table.Key`, which explains it.
 RELOADS, SECRET = ("reloads", True), ("is_secret", True)
@@ -226,6 +227,10 @@ class LimitsConfig(Struct, frozen=True):
     rpc_rate: Annotated[float, RELOADS, flat("RPCRateLimit")] = -1.0
     kv_max_value_size: Unsigned = 512 * 1024
     txn_max_req_len: Unsigned = 512 * 1024
+
+    @property
+    def value_room(self) -> ValueRoom:
+        return ValueRoom.of(self.kv_max_value_size, self.txn_max_req_len)
 
 
 class Performance(Struct, frozen=True):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.raft.messages import Segment
+from registry.values.value_room import USUAL
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +31,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_proposals: int = 4096
     max_proposal_bytes: int = 32 << 20
     #: Size of one entry: the API's limit for a transaction, plus its encoding (R-69).
-    max_entry_bytes: int = (1 << 20) + (64 << 10)
+    max_entry_bytes: int = USUAL.entry_bytes
     #: Size of the committed entries in one `Ready`, and how many such batches may wait for
     #: `applied`. A slow state machine thus delays further entries instead of filling the memory.
     max_apply_bytes: int = 8 << 20

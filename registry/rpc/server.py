@@ -42,7 +42,9 @@ from registry.rpc.faults import fault_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
 from registry.shares import Budget, CallBudget, Claim, RareWarning, current_caller
+from registry.values.limits import CALL
 from registry.values.recorder import Recorder
+from registry.values.value_room import LARGEST
 
 if TYPE_CHECKING:
     from registry.rpc.encryption.channel import AcceptingChannel
@@ -58,6 +60,9 @@ LOGGED_HOSTS_MAX = 1000
 
 #: An acceptor allows this many times the calls that one agent sends.
 CALLS_SCALE = 2
+
+#: A caller's pings wait behind its large frame. Ours tell it meanwhile that we are alive.
+_ARRIVING_PING_S = 0.25
 
 #: The group of connections that are known to come from servers.
 _SERVERS = "servers"
@@ -302,7 +307,7 @@ class _Session(asyncio.Protocol):
         #: The tasks of the requests that are not answered yet.
         self.answering: dict[int, asyncio.Task[None]] = {}
         self._identifying: asyncio.Task[None] | None = None
-        self._heard_at = self._loop.time()
+        self._heard_at = self._pinged_at = self._loop.time()
         self._frame_deadline = math.inf
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -355,6 +360,9 @@ class _Session(asyncio.Protocol):
         elif is_new or self._frame_deadline == math.inf:
             self._frame_deadline = self._heard_at + self._server.settings.frame_timeout_s
         self._hold(self._unfinished, size)
+        if size > CALL.maximum and self._heard_at - self._pinged_at > _ARRIVING_PING_S:
+            self._pinged_at = self._heard_at
+            self._stream.ping(0)
 
     def _hold(self, memory: Claim, size: int) -> None:
         if self._entered and not (self._caller and self._caller.is_identified):
@@ -481,7 +489,8 @@ class _Session(asyncio.Protocol):
 
     def _welcome(self, caller: Caller) -> None:
         self._caller = caller
-        self._stream.welcome()
+        # A leader's entries must arrive, whatever this server's own limit is.
+        self._stream.welcome(LARGEST.call_bytes if caller.is_identified else 0)
         if caller.is_identified:
             self._unfinished.release()
             self._accepted.exempt()

@@ -30,6 +30,7 @@ import msgspec
 from registry.errors import LocalProtocolError, Overloaded, RemoteProtocolError, TooLarge
 from registry.rpc.faults import Fault, fault_of
 from registry.values.limits import CALL
+from registry.values.value_room import HOW_TO_RAISE
 
 #: The first bytes that a dialler sends. They expose other protocols before anything is parsed.
 PREFACE = b"registry-rpc\n"
@@ -66,6 +67,8 @@ class Hello(Frame, frozen=True, array_like=True, tag=1):
     nonce: str = ""
     #: The id of the dialler's cluster; "" if it has none, or calls another datacenter.
     cluster: str = ""
+    #: The largest frame that an acceptor takes on this connection, if that is more than usual.
+    request_bytes_max: int = 0
 
 
 class Goodbye(Frame, frozen=True, array_like=True, tag=2):
@@ -151,8 +154,8 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
 
     #: The largest frame that an acceptor sends. A listing is one frame, so this limits its size.
     frame_bytes_max: int = 256 << 20
-    #: The largest frame that a dialler sends: the largest Raft command, with room for its encoding.
-    #: An acceptor must buffer this much for any host that connects.
+    #: The largest frame that a dialler sends, unless the acceptor's Hello allows more. An
+    #: acceptor must buffer this much for any host that connects.
     request_bytes_max: int = CALL.maximum
     #: The largest Hello, and so all that an acceptor buffers for a host before it is accepted.
     hello_bytes_max: int = 4096
@@ -200,13 +203,15 @@ class Stream:
         self._outgoing.clear()
         return data
 
-    def welcome(self) -> None:
-        """Accept a peer that has said Hello."""
+    def welcome(self, request_bytes_min: int = 0) -> None:
+        """Accept a peer that has said Hello. Its frames may have this size at least."""
         self._validate_state(Side.ACCEPTOR, StreamPhase.OPENING)
         if self.peer is None:
             raise LocalProtocolError("the peer has not said Hello yet")
         self.phase = StreamPhase.OPEN
-        self._send(self._hello)
+        self._receive_max = max(self._receive_max, request_bytes_min)
+        announced = self._receive_max if self._receive_max > CALL.maximum else 0
+        self._send(msgspec.structs.replace(self._hello, request_bytes_max=announced))
 
     def request(self, method: str, body: bytes) -> int:
         """Send a request. Returns the id of its answer. Raises `TooLarge`, `Overloaded`."""
@@ -279,10 +284,8 @@ class Stream:
         raw = _encoder.encode(frame)
         limit = self._send_max
         if len(raw) > limit:
-            raise TooLarge(
-                f"a message of {len(raw)} bytes is over the limit of {limit}; ask for less at a "
-                "time"
-            )
+            hint = HOW_TO_RAISE if self._side is Side.DIALLER else "ask for less at a time"
+            raise TooLarge(f"a message of {len(raw)} bytes is over the limit of {limit}; {hint}")
         self._outgoing.append(_LENGTH.pack(len(raw)) + raw)
 
     # Receiving
@@ -366,6 +369,7 @@ class Stream:
         self.peer = hello
         if self._side is Side.DIALLER:
             self.phase = StreamPhase.OPEN
+            self._send_max = max(self._send_max, hello.request_bytes_max)
 
     def _handle_request(self, request: RpcRequest) -> bool:
         if request.id <= self._last_id:

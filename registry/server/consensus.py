@@ -29,6 +29,9 @@ class Consensus(Protocol):
     def submit(self, data: bytes) -> Future[Any]:
         """Propose a command. The future has its result once it is durable and applied."""
 
+    def validate_size(self, size: int) -> None:
+        """Raise `TooLarge` if `submit` would refuse a command of this size."""
+
     async def barrier(self) -> None:
         """Return once all earlier proposals are applied here."""
 

@@ -78,7 +78,12 @@ from registry.state.base import (
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
 from registry.state.level import RaiseLevel, has_level
-from registry.state.limits import validate_command
+from registry.state.limits import (
+    LARGE_VALUES_LEVEL,
+    USUAL_ENTRY_BYTES,
+    validate_command,
+    validate_size_without_values,
+)
 from registry.state.machine import StateMachine, encode_command
 from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -380,6 +385,8 @@ class Server:
         if checked is not None and acl_index(self.machine.reader):
             entry = Rechecked.around(stamped, checked)
         data = encode_command(entry)
+        if len(data) > USUAL_ENTRY_BYTES:
+            self._validate_large(command, len(data))
 
         def submit() -> Awaitable[Any]:
             applied = self.driver.submit(data)
@@ -392,6 +399,13 @@ class Server:
             self.on_order(command.node)
         return result
 
+    def _validate_large(self, command: Command, size: int) -> None:
+        """Raise `TooLarge` or `ServerTooOld` unless this entry may exceed the usual size."""
+        validate_size_without_values(command, size)
+        self.driver.validate_size(size)
+        if self.driver.is_leader:
+            self._validate_level(LARGE_VALUES_LEVEL)
+
     def _dry_run(self, command: Command) -> Any:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         if not self.driver.is_leader:
@@ -399,7 +413,8 @@ class Server:
         if type(command) not in (KvSet, Txn):
             return Refused("only plain writes and transactions have a dry run", "bad-request")
         command = command.stamped(time.time_ns() // 1_000_000)
-        encode_command(command)  # raises `OutOfRange`
+        if (size := len(encode_command(command))) > USUAL_ENTRY_BYTES:  # raises `OutOfRange`
+            self._validate_large(command, size)
         machine = self.machine
         result = command.apply(Transaction(machine.reader, machine.index + 1, command.now_ms))
         is_refused = isinstance(result, Refused) or (

@@ -10,7 +10,8 @@ the state with a command. The function checks the level.
     3   the times of changes are recorded (`times`); agents receive orders (`orders`)
     6   the cluster has an identity (`cluster`);
         reads have the index of their subject (`subjects`); checks follow changes of their service
-    7   access control has a read-only policy, more names and lifetimes, and keeps orders (`acl`)
+    7   access control has a read-only policy, more names and lifetimes, and keeps orders (`acl`);
+        KV values may make an entry larger than usual (`limits`)
 """
 
 from __future__ import annotations

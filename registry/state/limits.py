@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
+from registry.errors import TooLarge
 from registry.state.acl.replicas import DropReplicas, StoreReplicas
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
@@ -14,8 +17,9 @@ from registry.state.catalog.orders import EndOrders, ReportSources
 from registry.state.kv import KvDelete, KvDeleteCas, KvDeleteTree, KvSet
 from registry.state.locks import KvUnlock
 from registry.state.mesh.entries import DeleteConfigEntry
-from registry.state.txn import Txn
+from registry.state.txn import Txn, value_writes
 from registry.values.limits import KEY, validate_copied_tags, validate_sizes
+from registry.values.value_room import USUAL
 
 #: These only name what is stored, which an earlier version may have accepted with any size.
 _ABOUT_STORED: Final = frozenset(
@@ -25,6 +29,11 @@ _ABOUT_STORED: Final = frozenset(
 
 #: The verbs of a transaction that can store a new name.
 _STORING_VERBS: Final = frozenset(("set", "cas", "lock"))
+
+USUAL_ENTRY_BYTES: Final = USUAL.entry_bytes
+
+#: From this feature level on, a server takes larger entries from its leader.
+LARGE_VALUES_LEVEL: Final = 7
 
 
 def validate_command(command: Command) -> None:
@@ -37,3 +46,10 @@ def validate_command(command: Command) -> None:
         validate_sizes(command)
         if type(command) is Register and command.service is not None:
             validate_copied_tags(command.service.tags, len(command.checks))
+
+
+def validate_size_without_values(command: Command, size: int) -> None:
+    """Raise `TooLarge` unless only KV values make this entry of `size` bytes larger than usual."""
+    rest = size - sum(len(msgspec.msgpack.encode(each.value)) for each in value_writes(command))
+    if rest > USUAL_ENTRY_BYTES:
+        raise TooLarge(f"a command of {rest} bytes is over the limit of {USUAL_ENTRY_BYTES}")

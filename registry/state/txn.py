@@ -51,6 +51,9 @@ _EARLIER_OPERATIONS_MAX: Final = 64
 #: the command.
 READ_KEYS_MAX: Final = 4096
 READ_BYTES_MAX: Final = 4 << 20
+#: The values that all get operations may return. Only values above the usual size can exceed it,
+#: so no command of an earlier version changes its meaning.
+GET_BYTES_MAX: Final = 144 << 20
 
 TOO_MANY: Final = "Transaction contains too many operations"
 
@@ -296,14 +299,25 @@ def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
     if Refused in map(type, prepared):
         return _failure(prepared)
     results: list[Any] = []
+    got_bytes = 0
     for op in prepared:
         if not isinstance(op, KvOperation):
             results.append(_run_in_catalog(tx, op))
+        elif op.verb == "get":
+            results.append(found := _read_key(tx, op))
+            got_bytes += _stored_bytes(found[0].entry.value) if isinstance(found, list) else 0
+            if got_bytes > GET_BYTES_MAX:
+                what = f"the values exceed {GET_BYTES_MAX >> 20} MiB; get fewer keys at a time"
+                return _failure([*results[:-1], Refused(what)])
         else:
             results.append(_write_key(tx, op) if op.verb in _KV_WRITES else _read_key(tx, op))
     if Refused in map(type, results):
         return _failure(results)
     return TxnOutcome(results=tuple(chain.from_iterable(results)))
+
+
+def _stored_bytes(value: kv.KvValue) -> int:
+    return len(value.sealed if isinstance(value, SecretValue) else value)
 
 
 def _failure(results: Sequence[object]) -> TxnOutcome:

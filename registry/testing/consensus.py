@@ -54,6 +54,8 @@ class AlwaysLeader:
         result.set_result(self._machine.apply([entry])[0])
         return result
 
+    def validate_size(self, size: int) -> None: ...
+
     async def barrier(self) -> None: ...
 
     def try_lease_read(self) -> bool:

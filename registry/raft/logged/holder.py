@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from registry.errors import Overloaded
+from registry.errors import Overloaded, TooLarge
 from registry.raft.log import ENTRY_OVERHEAD_BYTES
 from registry.raft.membership import (
     ChangePending,
@@ -65,8 +65,11 @@ class ClaimHolder:
         return self._replica.log.last_index + len(self.uncommitted) + 1
 
     def propose(self, data: Sequence[bytes], kind: EntryKind) -> list[tuple[int, int]]:
-        """Like `Leader.propose`. The driver limits the number and the size of the proposals."""
+        """Like `Leader.propose`. The driver limits how many proposals wait."""
         self._validate_accepting()
+        # The driver may have taken a proposal for Raft just before the move to this log.
+        if max(map(len, data), default=0) > (limit := self._replica.config.max_entry_bytes):
+            raise TooLarge(f"an entry is over the limit of {limit} bytes of a log engine")
         term, first = self._replica.term, self._next_index
         self.uncommitted += [Entry(at, term, kind, item) for at, item in enumerate(data, first)]
         return [(term, at) for at in range(first, first + len(data))]

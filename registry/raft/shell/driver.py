@@ -65,6 +65,7 @@ from registry.storage.store import Store
 from registry.tasks import task_group
 from registry.values.publisher import Publisher
 from registry.values.recorder import NullRecorder, Recorder
+from registry.values.value_room import HOW_TO_RAISE
 
 logger = logging.getLogger("registry.raft")
 
@@ -421,11 +422,19 @@ class RaftDriver:
 
     def submit(self, data: bytes, kind: EntryKind = EntryKind.COMMAND) -> asyncio.Future[Any]:
         """Like `propose`, but queues the entry at once and returns the future of its result."""
-        if len(data) > (limit := self._core.config.max_entry_bytes):
-            raise TooLarge(f"a command of {len(data)} bytes is over the limit of {limit}")
+        if len(data) > self._core.config.max_entry_bytes:
+            self.validate_size(len(data))
         if not self.is_leader:
             raise NotLeader(self.leader_id or None)
         return self._proposals.add(data, kind)
+
+    def validate_size(self, size: int) -> None:
+        """Raise `TooLarge` if this server proposes no command of this size (R-69)."""
+        config = self._core.config
+        if size > (limit := config.max_entry_bytes):
+            engine = config.segment.engine
+            hint = f"the log engine {engine} holds no more" if engine else HOW_TO_RAISE
+            raise TooLarge(f"a command of {size} bytes is over the limit of {limit}; {hint}")
 
     async def barrier(self) -> None:
         """Return once all earlier proposals are applied here (R-68). Raises like `propose`."""

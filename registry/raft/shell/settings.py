@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.values.value_room import USUAL
+
 
 class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Timing and limits (consensus.md, section 17)."""
@@ -13,6 +15,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     #: `raft_multiplier` makes the timeout longer so that a slow leader stays; after a leader's
     #: process has ended there is nothing to wait for.
     stickiness_ms_max: int = 1000
+    #: The largest entry that this server proposes to Raft. It takes larger ones from a leader.
+    entry_bytes_max: int = USUAL.entry_bytes
     proposals_max: int = 4096
     proposal_bytes_max: int = 32 << 20
     #: Messages from peers in the queue. Further ones are dropped, and Raft sends them again.

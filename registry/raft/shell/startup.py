@@ -23,6 +23,7 @@ from registry.raft.messages import (
 )
 from registry.raft.shell.disk import RECOVERED, ServerIdentity, TrustedStart
 from registry.raft.shell.parts import ShellParts
+from registry.values.value_room import USUAL
 
 logger = logging.getLogger("registry.raft")
 
@@ -149,6 +150,9 @@ class CoreStartup:
             heartbeat_ticks=settings.heartbeat_ticks,
             max_proposals=settings.proposals_max,
             max_proposal_bytes=settings.proposal_bytes_max,
+            max_entry_bytes=USUAL.entry_bytes
+            if self._log.segment.name
+            else settings.entry_bytes_max,
             max_apply_bytes=_APPLY_BYTES,
         )
         kind = RaftCore

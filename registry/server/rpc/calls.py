@@ -35,11 +35,13 @@ from registry.state.access import any_token, has_right, needs, servers_only, val
 from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.coordinates import NodeCoordinate
+from registry.state.kv import plain_value
 from registry.state.machine import encode_command, encode_query
 from registry.state.operator import AutopilotSettings
 from registry.state.pages import Pages
 from registry.state.prepared import ExecuteQuery, Execution
 from registry.state.results import decode_result
+from registry.state.txn import value_writes
 from registry.storage.store import Reader
 from registry.tasks import import_in_thread
 from registry.values.acl import AclReplicationStatus, Token
@@ -542,7 +544,9 @@ class CommandCall(LeaderCall[Any], frozen=True, kw_only=True):
 
     @property
     def takes_s(self) -> float:
-        return self.command.takes_s
+        """Large values get a second more for each MiB."""
+        size = sum([len(plain_value(each.value)) for each in value_writes(self.command)])
+        return self.command.takes_s + (size >> 20)
 
     async def send(self, target: CallTarget) -> Any:
         body = encode(WriteCall(self.hop, encode_command(self.command)))

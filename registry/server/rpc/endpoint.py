@@ -34,10 +34,15 @@ DUMPS_MAX = 4
 _SMALL_BYTES = 4096
 
 
-async def _validate_content(message: bytes) -> None:
-    """Wait for a large message's turn. Raise `TooLarge` if it has too many values to decode."""
+async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
+    """Wait for a large message's turn. Raise `TooLarge` if it has too many values to decode.
+
+    Only a message that `may_write` KV values can use the room of a raised limit.
+    """
     if len(message) <= _SMALL_BYTES:
         return
+    if not may_write:
+        limits.CALL.validate(len(message))
     await take_turn(len(message))
     total = 0
 
@@ -116,7 +121,7 @@ class ServerCalls:
     async def _answer(
         self, kind: type[calls.Call[Any]], caller: Caller, body: bytes, token: str = ""
     ) -> bytes:
-        await _validate_content(body)
+        await _validate_content(body, may_write=kind is calls.RelayCall)
         call = kind.from_body(body)
         validate_caller(caller, call, self._server.network.rpc.security.rules)
         self._server.admit(call)
@@ -127,7 +132,7 @@ class ServerCalls:
         if call.hop:
             caller.validate_server()
         else:
-            await _validate_content(call.command)
+            await _validate_content(call.command, may_write=True)
         try:
             command = decode_command(call.command)
         except Corrupt as problem:

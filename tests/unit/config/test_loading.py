@@ -707,8 +707,12 @@ def test_warnings(arguments: list[str], warning: str) -> None:
 @pytest.mark.parametrize(
     ("text", "warning"),
     [
-        ("limits { kv_max_value_size = 5000000 }", "kv_max_value_size is lowered to 1048576 bytes"),
-        ("limits { txn_max_req_len = 5000000 }", "txn_max_req_len is lowered to 1441792 bytes"),
+        ("limits { kv_max_value_size = 50000000 }", "kv_max_value_size is lowered to 16777216"),
+        (
+            'log_engine = "etcd" limits { kv_max_value_size = 5000000 }',
+            "kv_max_value_size is lowered to 1048576 bytes: one entry of the log holds no more on",
+        ),
+        ("limits { txn_max_req_len = 50000000 }", "txn_max_req_len is lowered to 23068672 bytes"),
         (
             'service { name = "a" connect { sidecar_service {} } }',
             "without effect: connect.sidecar_service of service 'a'",
@@ -718,6 +722,21 @@ def test_warnings(arguments: list[str], warning: str) -> None:
 def test_what_is_not_used_as_written_is_named(text: str, warning: str) -> None:
     [line] = set(load_hcl(text).warnings) - set(load_hcl("").warnings)
     assert warning in line
+
+
+@pytest.mark.parametrize(("mebibytes", "multiplier"), [(3, 1), (10, 4), (16, 5)])
+def test_large_values_get_the_time_that_they_need(mebibytes: int, multiplier: int) -> None:
+    loaded = load(
+        "-data-dir=data",
+        "-bind=127.0.0.1",
+        "-hcl",
+        "server = true performance { raft_multiplier = 1 }"
+        f" limits {{ kv_max_value_size = {mebibytes << 20} }}",
+    )
+    assert loaded.config.limits.kv_max_value_size == mebibytes << 20
+    assert loaded.config.performance.raft_multiplier == multiplier
+    is_named = any(f"raft_multiplier is raised to {multiplier}" in x for x in loaded.warnings)
+    assert is_named == (multiplier > 1)
 
 
 def test_a_raised_interval_is_used() -> None:

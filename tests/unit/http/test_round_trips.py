@@ -220,8 +220,8 @@ async def test_a_sidecar_is_named_in_the_log_and_stays_out_of_the_catalog(
 
 
 async def test_the_largest_value_under_higher_limits() -> None:
-    limits = {"kv_max_value_size": 8 << 20, "txn_max_req_len": 8 << 20}
-    value = bytes(range(256)) * 4096
+    limits = {"kv_max_value_size": 3 << 20, "txn_max_req_len": 8 << 20}
+    value = bytes(range(256)) * 4096 * 3
     operation = {"Verb": "set", "Key": "b", "Value": base64.b64encode(value).decode()}
     async with agent_in_process(config={"limits": limits}) as agent:
         assert (await agent.http.put("/v1/kv/a", content=value)).json() is True
@@ -230,7 +230,7 @@ async def test_the_largest_value_under_higher_limits() -> None:
             assert (await agent.http.get(f"/v1/kv/{key}?raw")).content == value
         response = await agent.http.put("/v1/kv/a", content=value + b"x")
     assert response.status_code == 413
-    assert "max size: 1048576 bytes" in response.text
+    assert "max size: 3145728 bytes" in response.text
 
 
 @pytest.mark.parametrize(

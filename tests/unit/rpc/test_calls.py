@@ -742,6 +742,26 @@ async def test_a_request_that_never_ends_times_out(
     assert "a request did not arrive in time" in caplog.text
 
 
+async def test_a_caller_hears_the_server_while_a_large_request_arrives(handlers: Handlers) -> None:
+    """Its own pings wait behind the request. On a slow network it would give up, each time."""
+    settings = RpcServerSettings(limits=ConnectionLimits(request_bytes_max=4 << 20))
+    server, address = make_server(handlers, settings=settings)
+    async with running(server), asyncio.timeout(30), asyncio.TaskGroup() as group:
+        reader, writer = await asyncio.open_connection(*address.split(":"))
+        with closing(writer):
+            stream = Stream(Side.DIALLER, CLIENT)
+            writer.write(stream.data_to_send())
+            while not stream.receive(await reader.read(100)):
+                pass
+            writer.write((4 << 20).to_bytes(4, "big") + bytes(3 << 20))
+            heard = group.create_task(reader.read(100))
+            while not heard.done():
+                writer.write(b"\0")
+                await asyncio.wait([heard], timeout=0.01)
+            stream.receive(heard.result())
+            assert stream.data_to_send(), "the answer to a ping"
+
+
 def waits(method: str, body: bytes) -> bool:
     return method == "wait"
 
