@@ -42,6 +42,8 @@ class _Connections:
         self.total = open_files.connections_max()
         self.opening = Budget(self.total, "connections without a request")
         self.established = Budget(self.total, "connections")
+        #: The `closing` of the port that has admitted the last connection.
+        self.closing: set[Accepted] = set()
 
     def make_room(self) -> None:
         if self.opening.held + self.established.held >= self.total:
@@ -62,6 +64,7 @@ class Accepted:
         self.peer: tuple[str, int] = peer[:2] if isinstance(peer, tuple) else ("", 0)
         self.caller = caller_at(self.peer[0])
         self._is_over = False
+        self._closing = port.closing
         self._of_port = Claim(port.budget, self.caller, self.abort)
         self._of_agent = Claim(port.shared.opening, (port.name, *self.caller), self.abort)
 
@@ -84,13 +87,14 @@ class Accepted:
             return
         self._is_over = True
         self.exempt()
-        self._port.closing.add(self)
+        self._closing = self._port.shared.closing
+        self._closing.add(self)
         self._close()
 
     def release(self) -> None:
         self._is_over = True
         self.exempt()
-        self._port.closing.discard(self)
+        self._closing.discard(self)
         # Reference cycles would keep the connection's memory until the next collection.
         self._close = self._of_agent.on_displaced = self._of_port.on_displaced = _nothing
 
@@ -144,12 +148,14 @@ class Port:
         self.shared = _connections.setdefault(id(loop), _Connections(loop))
         self.budget = Budget(connections_max, f"connections to the {name} port")
         self._opening_per_address_max = opening_per_address_max
-        #: Displaced connections. They keep their files for a few iterations of the event loop.
+        #: The connections, of any port, that this one has displaced. They keep their files for a
+        #: few iterations of the event loop.
         self.closing: set[Accepted] = set()
 
     def admit(self, peer: object, close: Callable[[], None]) -> Accepted:
         """Count a new connection from the socket address `peer`; it may displace another one."""
         accepted = Accepted(self, peer, close)
+        self.shared.closing = self.closing
         opening, address = self.shared.opening, (self.name, *accepted.caller)
         if accepted.peer[0] and 0 < self._opening_per_address_max() <= opening.held_by(address):
             opening.displace(address)
