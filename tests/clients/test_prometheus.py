@@ -207,6 +207,7 @@ def test_targets_follow_the_services(
         "__meta_consul_dc": "dc1",
         "__meta_consul_health": "passing",
         "__meta_consul_metadata_consul_network_segment": "",
+        "__meta_consul_metadata_consul_version": "1.8.4",
         "__meta_consul_metadata_rack": "r1",
         "__meta_consul_namespace": "",
         "__meta_consul_node": "n1",

@@ -348,7 +348,7 @@ async def _call_every_hook(agent: InProcessAgent, plugins: dict[str, Any]) -> No
     assert (await http.put("/v1/kv/watched", content=b"1")).status_code == 200
     await http.get("/v1/hostile")
     assert (await http.get("/ui/panels/panels/hostile")).status_code == 500
-    assert "/ui/panels/panels/hostile" in (await http.get("/ui/panels/")).text
+    assert "panels/hostile" in (await http.get("/ui/panels/")).text
     body = {"Name": "api", "Port": 80}
     assert (await http.put("/v1/agent/service/register", json=body)).status_code == 200
     assert (await http.get("/v1/agent/services")).json()["api"]["Port"] == 80

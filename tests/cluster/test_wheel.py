@@ -56,6 +56,9 @@ def test_an_installed_agent_serves_the_ui(tmp_path: Path, monkeypatch: pytest.Mo
         for name in files_of(BUILT):
             answer = client.get(f"/ui/{name}")
             assert answer.status_code == 200, name
-            assert answer.content == (BUILT / name).read_bytes()
+            expected = (BUILT / name).read_bytes()  # but the page's base is relative
+            assert answer.content == expected.replace(
+                b'href="/ui/">', b'href="./" data-path="/ui/">'
+            )
             assert answer.headers["Content-Type"] == MEDIA_TYPES[Path(name).suffix]
             assert answer.headers["Content-Security-Policy"] == POLICY

@@ -167,10 +167,10 @@ def test_a_rollback_too_large_for_one_transaction(server: Server) -> None:
         server.agent.client.put("/v1/txn", json_body=operations)
     server.wait_for(keys[-1], "1")
     text = server.roll_back("many/", then, 400, recurse=True)
-    assert text.startswith("130 keys differ, too many for one transaction (64 keys, ")
+    assert text.startswith("130 keys differ, too many for one transaction (128 keys, ")
     assert len(server.agent.client.kv_list("many/")) == 131
     done = server.roll_back("many/", then, recurse=True, chunked=True)
-    assert done["Transactions"] == 3
+    assert done["Transactions"] == 2
     assert [entry["Key"] for entry in server.agent.client.kv_list("many/")] == ["many/first"]
 
 
