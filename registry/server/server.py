@@ -308,8 +308,6 @@ class Server:
                 self.is_leaving = False
 
     def _role_changed(self, change: RoleChange) -> None:
-        if self.gate is not None:
-            self.gate.is_current = False
         self.duties.role_changed(change)
         self.forwarding.leader_changed()
         self.machine.topics.publish(frozenset({LEADERSHIP}))
@@ -347,12 +345,6 @@ class Server:
     def write_here(self, command: Command, token: str) -> Awaitable[Any]:
         """Check the token and propose, as the leader; raises `NotLeader` on other servers."""
         if self.gate is not None:
-            if (
-                type(command) is KvSet
-                and not self.validators
-                and (passed := self.gate.passed_write(command, token))
-            ):
-                return self.propose(passed)
             return propose_checked(self, self.gate, command, token)
         if self.other_gates.enforcing and self.driver.is_leader:
             self.other_gates.validate_open()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import json
 import time
 from collections.abc import AsyncIterator
@@ -13,8 +12,6 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from registry.acl.rights import Rights
-from registry.acl.rules import AclRule
 from registry.errors import PermissionDenied
 from registry.hooks import KvValidator, KvWrite, hookimpl
 from registry.server.access import gate
@@ -277,22 +274,8 @@ async def test_the_list_policy_covers_searches_and_streams() -> None:
         assert await server.ok("GET kv/?keys", await server.token(key=":list")) == ["a"]
 
 
-async def test_the_short_way_allows_nothing_that_the_rules_deny() -> None:
-    names = ("", "a", "ab")
-    choices = itertools.product(names, (True, False), ("read", "write", "deny"))
-    pairs = itertools.combinations([AclRule("key", *each) for each in choices], 2)
-    passed = 0
-    for pair, default, access in itertools.product(pairs, ("allow", "deny"), ("read", "write")):
-        rights = Rights(pair, default)
-        for key in (*names, "abc", "ac", "b"):
-            if key.encode().startswith(gate.open_trees(rights, access)):
-                assert rights.allows("key", key, access), (pair, default, access, key)
-                passed += 1
-    assert passed
-
-
 async def test_a_token_in_use_ends_at_once() -> None:
-    async with guarded_agent() as server:  # without a validator, so writes take the short way
+    async with guarded_agent() as server:
         for line in ("PUT kv/a", "GET kv/a"):
             issued = await server.issue(rules(key=":write"))
             for _ in range(2):

@@ -2,9 +2,6 @@
 
 Rights are compiled once per token. After each change that can alter rights, the next request of a
 token reads its grant again, and compiles it only if it differs.
-
-Reads and writes of one key have a short way, because the full check would add a tenth to their
-time. It allows keys in trees without any exception, and leaves all else to the full check.
 """
 
 from __future__ import annotations
@@ -25,7 +22,6 @@ from registry.errors import TokenNotFound
 from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
 from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine
 from registry.state.prepared import ExecuteQuery
 from registry.state.recent import ChangedAfter
@@ -39,25 +35,6 @@ if TYPE_CHECKING:
 TOKENS_MAX: Final = 8192
 
 
-#: `open_trees` compares each rule with each other one, so it gives up beyond this number.
-_TREE_RULES_MAX: Final = 64
-
-
-def open_trees(rights: Rights, access: str) -> tuple[bytes, ...]:
-    """Prefixes under which each key may be read, or written. The list need not be complete."""
-    rules = [rule for rule in rights.rules if rule.resource == "key"]
-    if type(rights) is not Rights or len(rules) > _TREE_RULES_MAX:  # a subclass records decisions
-        return ()
-    if rights.allows_all("key", access):
-        return (b"",)
-    levels = ("write",) if access == "write" else ("read", "list", "write")
-    closed = [rule.name for rule in rules if rule.access not in levels]
-    prefixes = (rule.name for rule in rules if rule.prefix)
-    return tuple(
-        each.encode() for each in prefixes if not any(name.startswith(each) for name in closed)
-    )
-
-
 @dataclass(slots=True)
 class Clearance:
     """The rights of one token. The gate returns the same object while the grant is the same."""
@@ -67,12 +44,6 @@ class Clearance:
     ends_s: float = 0.0  # since 1970; 0 = never
     origin: WriteOrigin | None = None  # for writes that have none
     version: int = -1  # of the gate, when it last read the grant
-    readable: tuple[bytes, ...] = ()  # see `open_trees`
-    writable: tuple[bytes, ...] = ()
-
-    def __post_init__(self) -> None:
-        self.readable = open_trees(self.rights, "read")
-        self.writable = open_trees(self.rights, "write")
 
     def left_s(self) -> float:
         return self.ends_s - time.time() if self.ends_s else math.inf
@@ -99,8 +70,6 @@ class Gate:
         self._key_list_policy = key_list_policy
         self._known: dict[str, Clearance] = {}
         self._version = 0
-        #: Whether this server leads and has applied all that earlier leaders have committed.
-        self.is_current = False
         #: None unless this server records the use of rights.
         self.observer: RightsObserver | None = None
         self.secrets = SecretKeeper(machine)
@@ -167,35 +136,6 @@ class Gate:
     def for_agent(self, grant: Grant | None) -> Grant | None:
         """The answer to `ResolveToken`: an agent must not allow more than its servers."""
         return grant and replace(grant, denies_by_default=self._default_policy != "allow")
-
-    def passes_read(self, query: KvGet, token: str) -> bool:
-        """Whether the key may be read with no further step, unless it holds a secret."""
-        known = self._known.get(token)
-        return (
-            known is not None
-            and known.version == self._version
-            and query.key.startswith(known.readable)
-            and (not known.ends_s or known.ends_s > time.time())
-            and self.prepare is None
-        )
-
-    def passed_write(self, command: KvSet, token: str) -> KvSet | None:
-        """The command with its origin, if it may be proposed with no further step."""
-        known = self._known.get(token)
-        if (
-            known is not None
-            and known.version == self._version
-            and command.key.startswith(known.writable)
-            and (not known.ends_s or known.ends_s > time.time())
-            and self.prepare is None
-            and not self.secrets.is_needed
-            and self.is_current
-            and type(command.value) is bytes
-        ):
-            sent = command.origin
-            origin = replace(sent, accessor=known.rights.accessor) if sent else known.origin
-            return replace(command, origin=origin)
-        return None
 
     def admit(self, query: Query, token: str) -> Clearance:
         """The rights with which a query runs. Raises `PermissionDenied`."""

@@ -30,8 +30,7 @@ _CONTESTED: Final = frozenset(get_args(Contested))
 async def propose_checked(server: Server, gate: Gate, command: Command, token: str) -> Any:
     """Propose a command if the token allows it. Raises `PermissionDenied`, `NotLeader`."""
     driver, reader = server.driver, server.machine.reader
-    gate.is_current = driver.try_lease_read()
-    if not gate.is_current:
+    if not driver.try_lease_read():
         if not driver.is_leader:
             raise NotLeader(driver.leader_id)
         await server.reads.admit(ReadOptions())  # a new leader may not have applied a revocation

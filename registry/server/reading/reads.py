@@ -28,7 +28,6 @@ from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
 from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.records import shows_checks
 from registry.state.catalog.summaries import SumUpServices
-from registry.state.kv import KvGet
 from registry.state.machine import StateMachine, encode_query
 from registry.state.pages import Pages
 from registry.state.recent import LEADERSHIP, ChangedAfter
@@ -174,12 +173,6 @@ class Reads:
                 await self._access.prepare_read(query, token)
             generation = self._machine.generation
             try:
-                if type(query) is KvGet and (
-                    self._access is None or self._access.passes_read(query, token)
-                ):
-                    index, entry = query.run(self._machine.reader)
-                    if entry is None or type(entry.value) is bytes:
-                        return self._result(mode, index, entry)
                 clearance = None if self._access is None else self._access.admit(query, token)
                 rights = None if clearance is None else FilteringRights(clearance.rights)
                 own_index = subject_index(self._machine.reader, query)  # of the same moment
