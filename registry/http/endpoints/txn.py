@@ -46,7 +46,6 @@ from registry.http.shapes.catalog_views import (
     node_view,
     service_view,
 )
-from registry.http.shapes.txn_bodies import plain_kv_operations
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import parse_options, write_or_try
 from registry.state.base import ReadResult
@@ -164,8 +163,7 @@ async def run(request: ApiRequest) -> ApiResponse:
     body = await body_within(request, limit, _LENGTH_LIMIT_HELP)
     await wait_if_large(body)
     validate_shape(body, _UNREADABLE)
-    plain = plain_kv_operations(body, limits.kv_max_value_size)
-    operations = plain or _operations(request, _decoded(body))
+    operations = _operations(request, _decoded(body))
     request.declare(each for operation in operations for each in _subjects(operation))
     try:
         return await _run(request, operations)

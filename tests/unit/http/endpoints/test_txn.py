@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import random
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -11,7 +9,6 @@ import pytest
 
 from registry.config.values import AgentConfig, LimitsConfig
 from registry.http.endpoints import kv, txn
-from registry.http.shapes.txn_bodies import plain_kv_operations
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
 
@@ -239,28 +236,3 @@ async def test_a_node_is_read_by_its_id(api: Handlers) -> None:
     assert error["What"] == (
         "node lookup by ID failed, wrong UUID: uuid string is wrong length for 'abc'"
     )
-
-
-def random_body(chance: random.Random) -> bytes:
-    """Return an operation on a key whose fields may be repeated, misspelled or invalid."""
-    numbers = [b"0", b"-0", b"7", b"-1", b"1.0", b"1e1", b'"1"', b"true", b"%d" % (1 << 64)]
-    texts = [b'"get-or-empty"', b'"cas"', b'""', b'"\\u00e9"', b'"\\ud800"', b'"\xff"', b"null"]
-    letters = [b"a", b"G", b"/", b"="] * 4 + [b"\\n", b"-", b" ", b"\\/"]
-    values = [b'"%b"' % b"".join(chance.choices(letters, k=size)) for size in (0, 3, 4, 4, 4, 8)]
-    choices = {b"Value": values, b"Flags": numbers, b"Index": numbers, b"Secret": [b"true"]}
-    names = chance.choices([*choices, *[b"Value"] * 5, b"Verb", b"Key", b"key", b"Session"], k=2)
-    more = [b',"%b":%b' % (name, chance.choice(choices.get(name, texts))) for name in names]
-    beside = chance.choice([b"", b"", b',"Node":null', b',"Node":1', b',"KV":null'])
-    return b'[{"KV":{"Verb":"set","Key":"k"%b}%b}]' % (b"".join(more), beside)
-
-
-def test_the_plain_decoder_agrees_with_the_lenient_readers() -> None:
-    config = AgentConfig(limits=LimitsConfig(kv_max_value_size=5))
-    request: Any = SimpleNamespace(agent=SimpleNamespace(config=config))
-    chance, accepted = random.Random(1), 0
-    for _ in range(5000):
-        body = random_body(chance)
-        if (operations := plain_kv_operations(body, 5)) is not None:
-            assert operations == txn._operations(request, txn._decoded(body)), body
-            accepted += 1
-    assert accepted > 100
