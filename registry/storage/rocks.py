@@ -69,17 +69,14 @@ from registry.private_files import make_private_directory
 from registry.storage.format import check_format
 from registry.storage.store import Batch, Staged
 from registry.storage.wal import (
-    SYNCS_PER_PADDING,
     SyncedFile,
     Tear,
     current_manifest,
     cut,
     follow_logs,
-    gains_by_padding,
     has_recyclable_record,
     log_files,
     log_number,
-    pad_log,
     sync_directory,
 )
 
@@ -474,8 +471,6 @@ class RocksStore:
         self._database: Any = database  # None once closed
         self.read_only = synced is None
         self._synced = synced
-        self._syncs = 0
-        self._pads_log = gains_by_padding(directory)
         self._sync_lock = threading.Lock()
         self._flush_lock = threading.Lock()
         self._failure: StorageError | None = None
@@ -661,9 +656,6 @@ class RocksStore:
                 database = self._open()
                 if self._synced is None:
                     return
-                self._syncs += 1
-                if self._pads_log and not self._syncs % SYNCS_PER_PADDING:
-                    pad_log(self.directory)
                 sequence = database.latest_sequence_number()
                 database.flush_wal(True)
                 self._synced.note(sequence)

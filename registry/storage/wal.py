@@ -25,7 +25,6 @@ import re
 import struct
 import zlib
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -38,13 +37,6 @@ NOTHING, FULL, FIRST, MIDDLE, LAST = range(5)
 RECYCLABLE = (5, 6, 7, 8, 11, 131)
 
 SYNCED_FILE = "SYNCED"
-
-#: The store calls `pad_log` once in this many syncs. Syncs of up to 1 KiB never use up the zeros.
-SYNCS_PER_PADDING = 64
-_PADDING_BYTES = 2 * BLOCK_BYTES
-
-#: These overwrite in place, and their appends are atomic. Those of a network file system are not.
-_PADDED_FILE_SYSTEMS = (b"ext4", b"xfs")
 
 _length_and_type = struct.Struct("<HB").unpack_from
 _sequence_and_count = struct.Struct("<QI").unpack
@@ -132,43 +124,6 @@ def log_files(directory: Path) -> list[Path]:
 
 def log_number(path: Path) -> int:
     return int(path.stem)
-
-
-def gains_by_padding(directory: Path) -> bool:
-    """Whether the directory is on a file system for which `pad_log` is safe and useful."""
-    try:
-        device = directory.stat().st_dev
-        mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()
-    except OSError:
-        return False
-    number = b"%d:%d" % (os.major(device), os.minor(device))
-    return any(
-        fields[2] == number and fields[fields.index(b"-") + 1] in _PADDED_FILE_SYSTEMS
-        for fields in map(bytes.split, mounts)
-    )
-
-
-def pad_log(directory: Path) -> None:
-    """Append zeros to the newest log, unless it ends with enough of them.
-
-    RocksDB writes at its own position, so it overwrites the zeros. The size of the file stays the
-    same then, and a sync need not write the file's metadata too: it takes half the time. Recovery
-    reads zeros as "nothing written here". An append never overwrites a record, so another thread
-    may write meanwhile.
-    """
-    # The log may be deleted meanwhile. If the disk is full or broken, the next write reports it.
-    with suppress(OSError, ValueError):
-        names = (name for name in os.listdir(directory) if name.endswith(".log"))
-        newest = max(names, key=lambda name: (len(name), name))
-        file = os.open(directory / newest, os.O_RDWR | os.O_APPEND | os.O_CLOEXEC)
-        try:
-            size = os.fstat(file).st_size
-            tail = os.pread(file, _PADDING_BYTES, max(0, size - _PADDING_BYTES))
-            if tail != bytes(_PADDING_BYTES):
-                # Up to the end of a block: RocksDB takes a rest of a few bytes for a torn header.
-                os.write(file, bytes(_PADDING_BYTES + -size % BLOCK_BYTES))
-        finally:
-            os.close(file)
 
 
 def follow_logs(logs: Sequence[Path], in_tables: int) -> Tear | int:

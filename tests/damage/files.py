@@ -66,7 +66,7 @@ def image_of(directory: Path) -> Image:
 def damage(path: Path, how: str, chance: random.Random) -> int:
     """Damage the file in place, and return the position."""
     raw = bytearray(path.read_bytes() or b"\0")
-    used = len(raw.rstrip(b"\0")) or 1  # logs and registrations end with reserved zeros
+    used = len(raw.rstrip(b"\0")) or 1  # registrations end with reserved zeros
     # Headers and footers are small, and their checksums are the weakest.
     at = chance.choice(chance.choice([range(used)] * 3 + [range(used)[:20], range(used)[-60:]]))
     if how == "flip":

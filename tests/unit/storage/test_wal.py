@@ -6,7 +6,6 @@ import contextlib
 import random
 import shutil
 import struct
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -16,13 +15,10 @@ from registry.storage import rocks
 from registry.storage.rocks import RocksStore
 from registry.storage.wal import (
     BLOCK_BYTES,
-    SYNCS_PER_PADDING,
     SyncedFile,
     Tear,
     follow_logs,
-    gains_by_padding,
     log_files,
-    pad_log,
     read_log,
 )
 from registry.testing.storage import own, put
@@ -275,7 +271,7 @@ def batch_bytes(raw: bytes) -> int:
     return len(record(FULL, batch(0, 1, b"\x01\x06" + b"000000" + b"\xf4\x03" + b"v" * 500)))
 
 
-# -- zeros ahead of the log
+# -- zeros in a log: after a power failure, a file may have its size but not its data
 
 
 def pairs_after_opening(directory: Path) -> list[tuple[bytes, bytes]]:
@@ -283,25 +279,18 @@ def pairs_after_opening(directory: Path) -> list[tuple[bytes, bytes]]:
         return own(store.scan(b""))
 
 
-def test_writes_overwrite_the_padding_and_a_tear_in_it_is_cut(tmp_path: Path) -> None:
-    if not gains_by_padding(tmp_path):
-        pytest.skip("logs are not padded on this file system")
+def test_zeros_are_cut_only_after_the_last_sync(tmp_path: Path) -> None:
     live = tmp_path / "live"
     with contextlib.closing(RocksStore.open(live)) as store:
-        for _ in range(SYNCS_PER_PADDING):
-            store.sync()
-        (log,) = log_files(live)
-        size = log.stat().st_size
         put(store, (b"a", b"synced"))
-        pad_log(live)
         store.sync()
-        synced = read_log(log.read_bytes()).end
+        (log,) = log_files(live)
+        synced = log.stat().st_size
         put(store, (b"b", b"unsynced"))
         raw = log.read_bytes()
-        assert len(raw) == size
         for kept in (synced - 1, synced, synced + 5, synced + 10, synced + 22):
             victim = Path(shutil.copytree(live, tmp_path / str(kept), copy_function=copy_if_there))
-            (victim / log.name).write_bytes(raw[:kept].ljust(size, b"\x00"))
+            (victim / log.name).write_bytes(raw[:kept].ljust(BLOCK_BYTES, b"\x00"))
             if kept < synced:
                 with pytest.raises(Corrupt):
                     RocksStore.open(victim)
@@ -309,33 +298,19 @@ def test_writes_overwrite_the_padding_and_a_tear_in_it_is_cut(tmp_path: Path) ->
                 assert pairs_after_opening(victim) == [(b"a", b"synced")]
 
 
-def test_padding_during_writes_destroys_no_record(tmp_path: Path) -> None:
-    live = tmp_path / "live"
-    pairs = [(b"%04d" % number, b"v" * (number * 7919 % 40_000)) for number in range(300)]
-    with contextlib.closing(RocksStore.open(live)) as store:
-        with ThreadPoolExecutor(1) as thread:
-            for pair in pairs:
-                thread.submit(pad_log, live)
-                put(store, pair)
-        shutil.copytree(live, tmp_path / "crashed", copy_function=copy_if_there)
-    assert pairs_after_opening(tmp_path / "crashed") == pairs
-
-
-def test_padding_between_two_logs_is_no_gap(
+def test_zeros_between_two_logs_are_no_gap(
     two_logs: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     plain = Path(shutil.copytree(two_logs, tmp_path / "plain"))
-    _, second = log_files(two_logs)
-    aside = second.rename(tmp_path / "aside")
-    pad_log(two_logs)
-    aside.rename(second)
+    first, _ = log_files(two_logs)
+    raw = first.read_bytes()
+    first.write_bytes(raw + bytes(2 * BLOCK_BYTES + -len(raw) % BLOCK_BYTES))
     assert pairs_after_opening(two_logs) == pairs_after_opening(plain)
     assert "torn" not in caplog.text
 
 
 @pytest.mark.parametrize("zeros", [1, 6, 7, 4096])
-def test_incomplete_padding_does_not_hide_the_next_log(two_logs: Path, zeros: int) -> None:
-    """A full disk can cut the padding short."""
+def test_a_few_zeros_do_not_hide_the_next_log(two_logs: Path, zeros: int) -> None:
     written = len(log_sequence(two_logs)) - 1
     first, _ = log_files(two_logs)
     first.write_bytes(first.read_bytes() + bytes(zeros))
@@ -343,7 +318,7 @@ def test_incomplete_padding_does_not_hide_the_next_log(two_logs: Path, zeros: in
 
 
 def lose_sectors(log: Path, start: int, chance: random.Random) -> None:
-    """Pad the log, and turn some sectors back into zeros from the offset `start` on."""
+    """Append zeros to the log, and turn some sectors into zeros from the offset `start` on."""
     raw = bytearray(log.read_bytes())
     sectors = range(start // 512 * 512, len(raw), 512)
     raw += bytes(2 * BLOCK_BYTES + -len(raw) % BLOCK_BYTES)
