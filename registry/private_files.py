@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import stat
 from pathlib import Path
 
@@ -61,8 +62,6 @@ def remove_tree(directory: Path, *, ignore_errors: bool = True) -> None:
     """Remove a directory with its content, if it exists."""
     try:
         if directory.exists():
-            import shutil  # late: it loads two libraries for compression
-
             shutil.rmtree(directory, ignore_errors=ignore_errors)
     except OSError:
         if not ignore_errors:

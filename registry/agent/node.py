@@ -20,10 +20,12 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TextIO
+from typing import NamedTuple, Protocol, TextIO
 
 from registry.agent.access.own_backend import OwnBackend
+from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
+from registry.agent.access.usage_reports import UsageReports
 from registry.agent.clock import LoopClock
 from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.facade import AgentFacade, Backend, Membership
@@ -47,6 +49,7 @@ from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.reloading import Reloader
+from registry.agent.remote_exec import RemoteExec
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import add_collectors, report
@@ -58,6 +61,7 @@ from registry.hooks import MetricsSink
 from registry.plugins.lifecycle import Lifecycle
 from registry.private_files import make_private_directory
 from registry.raft.shell.disk import stored_identity
+from registry.server.access.observer import RightsObserver
 from registry.server.change_feed import RowView
 from registry.server.reading.answer_source import AnswerSource
 from registry.server.reading.reads import OWN_CHECKS_WAIT_S
@@ -65,9 +69,6 @@ from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
 from registry.tasks import is_set_within, task_group
 from registry.values.durations import SECOND
-
-if TYPE_CHECKING:
-    from registry.agent.access.usage_reports import UsageReports
 
 logger = logging.getLogger("registry.agent")
 
@@ -286,8 +287,6 @@ class AgentNode:
             answer_source=AnswerSource(role.server) if isinstance(role, ServerRole) else None,
         )
         if config.acl.enabled:
-            from registry.agent.access.resolver import TokenResolver  # late: keeps the start short
-
             facade.resolver = TokenResolver(
                 config, self.tokens, backend, self._metrics, reports=self._observe(role)
             )
@@ -349,8 +348,6 @@ class AgentNode:
                 if not config.disable_coordinates:
                     tasks.append(group.create_task(self._coordinates(own, pools).run()))
                 if not config.disable_remote_exec:
-                    from registry.agent.remote_exec import RemoteExec  # late: it is rarely on
-
                     tasks.append(group.create_task(RemoteExec(facade).run()))
                 watches.replace(loaded.watches)
                 lan, wan = await self._join_at_start(pools)
@@ -384,9 +381,6 @@ class AgentNode:
         acl = self.config.acl
         if not acl.observes and not acl.record_usage:
             return None
-        from registry.agent.access.usage_reports import UsageReports
-        from registry.server.access.observer import RightsObserver
-
         observer = RightsObserver(observes=acl.observes, count=self._metrics.count)
         if isinstance(role, ServerRole) and role.server.gate is not None:
             role.server.gate.observe_with(observer)

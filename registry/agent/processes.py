@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
+from registry.programs.program import Program, start_error
 from registry.tasks import is_set_within
 
 #: The time that a cancelled handler has between SIGTERM and SIGKILL. The agent's exit waits for it.
@@ -46,8 +47,6 @@ async def run_process(
     Cancelling this call ends the program and all its descendants first. The children of a check end
     with it; a handler may start programs in the background. Raises `CannotStart`.
     """
-    from registry.programs.program import Program, start_error  # late: most agents run none
-
     loop, exited = asyncio.get_running_loop(), asyncio.Event()
 
     def on_end() -> None:

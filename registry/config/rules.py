@@ -19,6 +19,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
+from registry.config.audit import audit_errors
 from registry.config.definition_rules import dns_warnings
 from registry.config.encryption import (
     auto_encrypt_errors,
@@ -356,8 +357,6 @@ def _recursors(config: AgentConfig) -> _Errors:
 #: Applied in this order.
 def _audit(config: AgentConfig) -> _Errors:
     if config.audit.enabled:
-        from registry.config.audit import audit_errors  # not needed for most starts
-
         yield from audit_errors(config.audit)
 
 

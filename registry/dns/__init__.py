@@ -4,7 +4,6 @@ The core, `resolver`, is a generator without sockets, clock or event loop. It yi
 it needs (a read of the state, a query to a recursor, a call of plugin filters), receives their
 results, and returns the reply. The other modules:
 
-    limits     the size of the longest question
     rules      the DNS configuration, prepared for lookups           (pure)
     names      parses the name in a question                         (pure)
     records    makes records from nodes and service instances        (pure)

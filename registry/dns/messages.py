@@ -18,13 +18,18 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
-from registry.dns.limits import QUESTION_ADDITIONAL_MAX, QUESTION_BYTES_MAX
 from registry.dns.names import zone_of
 from registry.dns.records import SRV_TARGET_AT, NameLabels, Record, distinct, name_size
 from registry.dns.resolver import RECORDS_MAX, Question, Reply
 from registry.dns.rules import Rules
+from registry.values import limits
 
 HEADER_BYTES = 12
+
+#: A question has a name, perhaps an OPT record, and little else. These limits keep decoding short
+#: even if the packet is full of compression pointers.
+QUESTION_BYTES_MAX = limits.DNS_QUERY.maximum
+QUESTION_ADDITIONAL_MAX = 4
 
 #: Largest UDP response if the client does not announce a size (RFC 1035, 4.2.1).
 UDP_BYTES = 512

@@ -8,27 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import socket
 import struct
 import sys
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
-from registry.dns.limits import QUESTION_BYTES_MAX
+from registry.dns.answering import Answerer
+from registry.dns.messages import QUESTION_BYTES_MAX
 from registry.listener import Accepted, Listener, StreamProtocol
 from registry.membership.addresses import format_address
 from registry.open_files import BACKLOG
 from registry.shares import caller_at, current_caller
-from registry.tasks import import_in_thread
-
-if TYPE_CHECKING:
-    from registry.dns.answering import Answerer
 
 logger = logging.getLogger("registry.dns")
 
@@ -46,9 +42,6 @@ CONNECTIONS_MAX = 512
 #: Time limit for an idle connection and for transferring one message (RFC 7766, 6.2.3).
 IDLE_S = 10.0
 
-#: Domain names that are certainly valid: up to three labels without special characters.
-_PLAIN_DOMAIN = re.compile(r"([a-z0-9-]{1,63}(\.|\Z)){0,3}")
-
 
 class DnsServer:
     """Serves the DNS interface of one agent.
@@ -61,9 +54,7 @@ class DnsServer:
     def __init__(self, agent: AgentFacade, *, listeners: list[ListenAddress] | None = None) -> None:
         configured = configured_listeners(agent.config, ["dns"])
         self.listeners = configured if listeners is None else listeners
-        self._answerer: Answerer | None = None
-        self._loading = asyncio.Lock()
-        self.configure(agent)
+        self._answerer = Answerer(agent)
         self._waiting: deque[_Datagram] = deque()
         self._arrived = asyncio.Event()
         self._in_progress = 0
@@ -80,23 +71,9 @@ class DnsServer:
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply the settings that can change without a restart. Raise `ConfigError`."""
-        self.agent = agent
-        if self._answerer is not None:
-            self._answerer.configure(agent)
-        elif agent.plugins is not None:
-            agent.plugins.dns_filters()  # reports broken filters before the first question
-
-    async def _load_answerer(self) -> Answerer:
-        async with self._loading:
-            if self._answerer is None:
-                module = await import_in_thread("registry.dns.answering")
-                self._answerer = module.Answerer(self.agent)
-            return self._answerer
+        self._answerer.configure(agent)
 
     async def start(self) -> None:
-        config = self.agent.config
-        if not all(map(_PLAIN_DOMAIN.fullmatch, (config.domain, config.alt_domain))):
-            await self._load_answerer()  # validates the names
         try:
             for listener in self.listeners:
                 self._listen(listener)
@@ -172,8 +149,7 @@ class DnsServer:
         try:
             client = _client_address(datagram.client)
             current_caller.set(caller_at(client[0]))
-            answerer = self._answerer or await self._load_answerer()
-            answer = await answerer.answer(datagram.packet, client, over_tcp=False)
+            answer = await self._answerer.answer(datagram.packet, client, over_tcp=False)
             if answer is not None:
                 ancillary = list(map(_reply_ancillary, datagram.ancillary))
                 datagram.listener.sendmsg([answer], ancillary, 0, datagram.client)
@@ -224,8 +200,7 @@ class DnsServer:
         async with asyncio.timeout(IDLE_S):
             size = int.from_bytes(await reader.readexactly(2))
             packet = await reader.readexactly(size)
-        answerer = self._answerer or await self._load_answerer()
-        answer = await answerer.answer(packet, client, over_tcp=True)
+        answer = await self._answerer.answer(packet, client, over_tcp=True)
         if answer is None or writer.is_closing():
             return False
         writer.write(len(answer).to_bytes(2) + answer)

@@ -104,7 +104,6 @@ def routes_of(router: Router) -> Routes:
     async def openapi(request: ApiRequest) -> ApiResponse:
         """Describe this API."""
         if not made:
-            await router.load()
             made.append(await asyncio.to_thread(_encoded, router.endpoints()))
         return ApiResponse(200, made[0], JSON_TYPE, is_json=True)
 

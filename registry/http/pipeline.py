@@ -222,8 +222,6 @@ class RequestPipeline:
             response = redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
         else:
             response = text_response(NOT_REDIRECTED, 400)
-        if await self.router.load(path):
-            return await self.answer(incoming)
         return self._with_head(response)
 
     def _is_unprintable(self, method: str, path: str) -> bool:

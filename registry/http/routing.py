@@ -7,9 +7,9 @@ A path that finds its endpoint only after normalization, or with a final slash, 
 
 from __future__ import annotations
 
-import asyncio
 import posixpath
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
+from html import escape
 from urllib.parse import quote
 
 import msgspec
@@ -51,7 +51,6 @@ class Router:
     def __init__(self, tables: Iterable[Routes] = ()) -> None:
         self._patterns: dict[str, RoutedPattern] = {}
         self._length_max = 0
-        self._deferred: dict[tuple[str, ...], Callable[[], list[Routes]]] = {}
         for table in tables:
             self.include(table)
 
@@ -59,31 +58,6 @@ class Router:
         for pattern, routes in table.table.items():
             for method, route in routes.items():
                 self.add(method, pattern, route)
-
-    def defer(self, starts: tuple[str, ...], load: Callable[[], list[Routes]]) -> None:
-        """Add tables for paths with these starts later. No other route may match their paths."""
-        self._deferred[starts] = load
-
-    async def load(self, path: str | None = None) -> bool:
-        """Load the deferred tables for a path, or all, in a thread. False if there were none."""
-        needed = [
-            (starts, load)
-            for starts, load in self._deferred.items()
-            if path is None or path.startswith(starts) or clean_path(path).startswith(starts)
-        ]
-        for starts, load in needed:
-            self._include_deferred(starts, await asyncio.to_thread(load))
-        return bool(needed)
-
-    def load_now(self) -> None:
-        """Load all deferred tables in this thread."""
-        for starts, load in list(self._deferred.items()):
-            self._include_deferred(starts, load())
-
-    def _include_deferred(self, starts: tuple[str, ...], tables: list[Routes]) -> None:
-        if self._deferred.pop(starts, None) is not None:  # another request may have been faster
-            for table in tables:
-                self.include(table)
 
     def add(self, method: str, pattern: str, route: Route) -> None:
         endpoint = self._patterns.setdefault(pattern, RoutedPattern(pattern, {}, {}))
@@ -96,7 +70,7 @@ class Router:
         return self._patterns.get(pattern)
 
     def endpoints(self) -> list[RoutedPattern]:
-        """Return all loaded endpoints, sorted by pattern."""
+        """Return all endpoints, sorted by pattern."""
         return [self._patterns[pattern] for pattern in sorted(self._patterns)]
 
     def find(self, path: str) -> Match | None:
@@ -168,7 +142,5 @@ def redirection(
     if method in ("GET", "HEAD"):
         response.content_type = HTML_TYPE
     if method == "GET":
-        from html import escape  # late: its tables are large
-
         response.body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n'.encode()
     return response

@@ -25,6 +25,7 @@ from registry.agent.process.listening import ListenAddress, OpenSockets, open_so
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import build_routes
+from registry.http.audit.pipeline import AuditedPipeline
 from registry.http.deadlines import Deadlines
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
@@ -248,8 +249,6 @@ def _close_expired(connections: list[Any]) -> None:
 def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
     if not agent.config.audit.enabled:
         return RequestPipeline(agent, *build_routes(agent))
-    from registry.http.audit.pipeline import AuditedPipeline  # not needed for most starts
-
     return AuditedPipeline(agent, *build_routes(agent))
 
 

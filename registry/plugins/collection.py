@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -469,8 +470,6 @@ def _record_mistakes(plugin: object, marked: list[str], record: PluginRecord) ->
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
     for name in marked:
         if name not in HOOK_NAMES:
-            import difflib  # late: only this error needs it
-
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             record.failed(name, f"there is no hook of this name{hint}")

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import importlib.util
-import os
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
-from importlib.machinery import PathFinder
+from importlib.metadata import entry_points
 from pathlib import Path
 from types import ModuleType
 
@@ -19,8 +17,6 @@ from registry.errors import ConfigError
 
 #: The entry point group of plugins.
 GROUP = "registry"
-
-_ENTRY_POINTS = "entry_points.txt"
 
 
 class FoundPlugin(msgspec.Struct, frozen=True):
@@ -34,10 +30,6 @@ class FoundPlugin(msgspec.Struct, frozen=True):
 
 def installed() -> list[FoundPlugin]:
     """The plugins of installed distributions, by name."""
-    if not may_be_installed():
-        return []
-    from importlib.metadata import entry_points
-
     return [
         FoundPlugin(
             name=point.name,
@@ -47,31 +39,6 @@ def installed() -> list[FoundPlugin]:
         )
         for point in sorted(entry_points(group=GROUP), key=lambda point: point.name)
     ]
-
-
-def may_be_installed() -> bool:
-    """False if certainly no distribution has a plugin.
-
-    Then the agent needs no `importlib.metadata`, which takes 1 MiB and 25 ms.
-    """
-    finders = (finder for finder in sys.meta_path if hasattr(finder, "find_distributions"))
-    return any(finder is not PathFinder for finder in finders) or any(map(_names_group, sys.path))
-
-
-def _names_group(directory: str) -> bool:
-    try:
-        names = os.listdir(directory or ".")
-    except OSError:
-        return os.path.isfile(directory)  # an archive
-    for name in names:
-        if name.lower().endswith(("dist-info", "egg-info")):
-            with (
-                suppress(OSError),
-                open(os.path.join(directory, name, _ENTRY_POINTS), "rb") as file,
-            ):
-                if f"[{GROUP}]".encode() in file.read():
-                    return True
-    return False
 
 
 def in_directories(directories: Sequence[Path]) -> Iterator[FoundPlugin]:

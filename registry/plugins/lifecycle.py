@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import tempfile
 from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -102,8 +103,6 @@ class _Context:
     def data_dir(self) -> Path:
         if self._facts.data_dir is None:
             if self._passing_dir is None:
-                import tempfile  # late: few agents need it
-
                 self._passing_dir = Path(tempfile.mkdtemp(prefix=f"registry-{self.plugin}-"))
             return self._passing_dir
         directory = self._facts.data_dir / "plugins" / self.plugin

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from registry.http import openapi
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.operations import JSON_MEDIA, matches
 from registry.http.routing import Router
 from registry.testing.process import AgentProcess, wait_until
@@ -254,7 +254,7 @@ NOT_CALLED = {"/v1/agent/leave", "/v1/agent/monitor", "/v1/agent/metrics/stream"
 
 ENDPOINTS = {
     endpoint.pattern: endpoint
-    for endpoint in Router(family.routes for family in families()).endpoints()
+    for endpoint in Router(TABLES).endpoints()
     if endpoint.pattern not in NOT_CALLED
 }
 

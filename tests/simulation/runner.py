@@ -12,7 +12,6 @@ from collections import Counter, deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import asdict
-from importlib import import_module
 from itertools import chain, islice, takewhile
 
 from mutations.table import RULES
@@ -88,7 +87,6 @@ def _pooled(seeds: Iterator[int], options: Options, jobs: int) -> Iterator[Outco
 def main() -> int:
     given = _parser().parse_args()
     options = Options(**{key: value for key in asdict(Options()) if (value := getattr(given, key))})
-    import_module("registry.dns.answering")  # its libraries must not be imported with substitutes
     gc.freeze()
     began_s = reported_s = time.monotonic()
     seeds = takewhile(lambda _: time.monotonic() - began_s < given.minutes * 60, given.seeds)

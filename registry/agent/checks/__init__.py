@@ -8,25 +8,22 @@ the agent, and its optional methods. `scheduler` decides when a check runs and w
 
 from __future__ import annotations
 
-from importlib import import_module
-
-from registry.hooks import CheckType
-
-#: The modules of the built-in types. If a definition has fields of several, the first one is used.
-BUILTIN = (
-    "grpc",
-    "http",
-    "ttl",
-    "tcp",
-    "alias",
-    "docker",
-    "script",
-    "udp",
-    "h2ping",
-    "os_service",
+from registry.agent.checks import (
+    alias,
+    docker,
+    grpc,
+    h2ping,
+    http,
+    os_service,
+    script,
+    tcp,
+    ttl,
+    udp,
 )
+from registry.hooks import CheckType
 
 
 def builtin_check_types() -> list[CheckType]:
-    """Return the built-in check types."""
-    return [import_module(f"{__name__}.{name}").CHECK_TYPE for name in BUILTIN]
+    """Return the built-in types. If a definition has fields of several, the first one is used."""
+    modules = (grpc, http, ttl, tcp, alias, docker, script, udp, h2ping, os_service)
+    return [module.CHECK_TYPE for module in modules]

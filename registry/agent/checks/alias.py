@@ -22,6 +22,7 @@ from registry.agent.local.records import LocalCheck
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import CheckField, CheckResult, CheckType
 from registry.state.base import ReadOptions
+from registry.state.catalog.health import NodeHealth
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, fold
 from registry.values.retries import retry_pause_s
 
@@ -102,8 +103,6 @@ class AliasRunner(BoundRunner):
 
     async def _remote_result(self, index: int) -> tuple[int, CheckResult]:
         """Wait for a state newer than `index`. Returns the index of that state, and the result."""
-        from registry.state.catalog.health import NodeHealth  # a running agent has loaded it
-
         if self.context.backend is None:
             raise RegistryError("this agent knows no servers")
         node = self.definition.alias_node or self.context.node_name

@@ -7,6 +7,7 @@ work as they are configured on this machine.
 from __future__ import annotations
 
 import os
+import shutil
 
 from registry.agent.checks.script import ARGS, ScriptRunner
 from registry.config.definitions import CheckDefinition
@@ -38,8 +39,6 @@ class DockerRunner(ScriptRunner):
         self._args = (DOCKER, "exec", definition.docker_container_id, *args)
 
     async def run(self) -> CheckResult:
-        import shutil  # late: few agents need it
-
         if shutil.which(DOCKER) is None:
             return CheckResult(
                 CRITICAL, "docker checks need the docker command line client, which is not in $PATH"

@@ -20,6 +20,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from datetime import datetime
+from logging.handlers import SysLogHandler
 from pathlib import Path
 from typing import TextIO
 
@@ -323,8 +324,6 @@ def _file_handler(config: AgentConfig) -> logging.Handler:
 def syslog_handler(config: AgentConfig) -> logging.Handler:
     """Return a handler for syslog. Raises `ConfigError` if the facility is unknown or no syslog
     runs."""
-    from logging.handlers import SysLogHandler  # late: few agents use syslog
-
     names = SysLogHandler.facility_names
     facility = names.get(config.syslog_facility.lower())
     if facility is None:

@@ -31,6 +31,7 @@ from registry.config.loading import (
 from registry.config.mistakes import Mistakes
 from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
+from registry.plugins.log_engines import log_opener
 
 
 class AgentStartup(NamedTuple):
@@ -76,8 +77,6 @@ def start_errors(loaded: LoadedConfig, plugins: Plugins) -> Mistakes:
     with mistakes.collect():
         plugins.storage_engine(loaded.config.engine_name)
     if engine := loaded.config.first_engine:
-        from registry.plugins.log_engines import log_opener  # late: most clusters use Raft
-
         try:
             log_opener(plugins, engine)
         except ConfigError as missing:

@@ -6,8 +6,10 @@ import asyncio
 from functools import partial
 
 from registry.agent.gossip.pools import Pools
+from registry.agent.telemetry.host import HostMeter
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
+from registry.agent.telemetry.statsd import configured_sinks
 from registry.config.values import AgentConfig
 from registry.membership.shell.pool import GossipPool
 from registry.tasks import task_group
@@ -19,8 +21,6 @@ async def report(config: AgentConfig, metrics: Metrics) -> None:
         for collector in metrics.slow_collectors:
             group.create_task(collector.run())
         if config.telemetry.pushes:
-            from registry.agent.telemetry.statsd import configured_sinks  # late: it is rarely on
-
             for sink in configured_sinks(config.telemetry, metrics):
                 group.create_task(sink.run())
 
@@ -40,8 +40,6 @@ def _measure_pool(pool: GossipPool, metrics: Metrics) -> None:
 
 
 def _collect_host_metrics(config: AgentConfig, metrics: Metrics) -> None:
-    from registry.agent.telemetry.host import HostMeter  # late: psutil loads slowly
-
     meter = HostMeter(config.data_dir or "/")
 
     async def measure() -> None:

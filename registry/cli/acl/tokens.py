@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from registry.cli.acl.expanded import expanded_lines
 from registry.cli.acl.links import (
     LINK_FLAGS,
     ROLE_FLAGS,
@@ -131,8 +132,6 @@ def list_tokens(call: Invocation) -> None:
 def read(call: Invocation) -> None:
     """Shows one token."""
     if call["expanded"]:
-        from registry.cli.acl.expanded import expanded_lines  # late: it loads the templates
-
         path = TOKEN.path("self" if call["self"] else TOKEN.chosen_id(call))
         with fails_as("Error reading token"):
             token = call.client.get(path, {"expanded": "true"}).json()

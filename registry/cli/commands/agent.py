@@ -6,8 +6,8 @@ agent cannot import them itself.
 A restart should disturb clients only for a moment, and most of the start is spent on importing
 modules. So the agent first reads its configuration, which needs few modules, and opens the HTTP
 sockets. From then on clients wait for an answer instead of being refused
-(`registry.agent.process.listening`). Modules that the first answer does not need are imported later
-(performance.md). After a successful run, the process skips the clean-up of the interpreter.
+(`registry.agent.process.listening`). After a successful run, the process skips the clean-up of the
+interpreter.
 """
 
 from __future__ import annotations
@@ -17,14 +17,12 @@ import os
 import sys
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 from registry.agent.process.signals import EarlySignals, ignore_reloads
 from registry.cli.command import CommandError, Invocation, command
 from registry.errors import ConfigError, RegistryError
 from registry.goflags import HelpWanted
-from registry.libraries import defer_package
 
 if TYPE_CHECKING:
     from registry.agent.process.listening import OpenSockets
@@ -67,11 +65,6 @@ def _start(call: Invocation, signals: EarlySignals) -> int:
 
 def _run(startup: AgentStartup, sockets: OpenSockets, signals: EarlySignals) -> int:
     """Import the rest of the program while clients already connect, and run the agent."""
-    defer_package("uvicorn", Config="config", Server="server")
-    defer_package("watchfiles", watch="main")
-    if startup.loaded.paths:
-        # This import needs much memory for a moment. Coming first, the other modules reuse it.
-        import_module("watchfiles.main")
     from registry.agent.node import FrontEnds
     from registry.agent.process.main import run_agent
     from registry.dns import DnsServer

@@ -12,6 +12,7 @@ import msgspec
 
 from registry.acl.rights import ACCESSES, Need, Rights
 from registry.acl.rules import UNNAMED, parse_rules
+from registry.acl.suggestion import suggest_rules
 from registry.background import Pace, in_background
 from registry.errors import InvalidRules
 from registry.http.acl.common import NOT_FOUND, AclRoutes, now_ms, object_body
@@ -150,8 +151,6 @@ async def suggest(request: ApiRequest) -> SuggestionObject:
 
     `Complete` is false if a server has an `Error`. A deleted token keeps its record.
     """
-    from registry.acl.suggestion import suggest_rules  # late: keeps the start short
-
     accessor = _ACCESSOR.of(request).lower()
     records = await request.agent.backend.ask(GatherUsageCall(accessor, request.token))
     used = {Need(*need) for each in records if each.usage for need in each.usage.needs}

@@ -56,6 +56,7 @@ from registry.http.params import FILTER
 from registry.http.reads import apply_filter, filter_of
 from registry.http.shapes.body_readers import fields, read_body, text
 from registry.http.shapes.debug_config import debug_config, shown_config
+from registry.http.shapes.host_facts import host_facts
 from registry.http.shapes.views import View, derived_from
 from registry.plugins.shown_settings import shown_unread
 from registry.values.members import Member
@@ -393,11 +394,4 @@ async def _lines(tap: LogTap, level: int, *, as_json: bool, is_bare: bool) -> As
 async def host(request: ApiRequest) -> dict[str, Any]:
     """Return facts about the agent's host."""
     path = request.agent.config.data_dir or "/"
-    return await asyncio.to_thread(_host_facts, path)
-
-
-def _host_facts(path: str) -> dict[str, Any]:
-    # Imported late: it loads a library that few requests need.
-    from registry.http.shapes.host_facts import host_facts
-
-    return host_facts(path)
+    return await asyncio.to_thread(host_facts, path)

@@ -8,6 +8,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
+from registry.agent.telemetry.host import measure_process
 from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
 from registry.agent.telemetry.prometheus import CONTENT_TYPE, render, render_process
 from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes, json_response
@@ -68,8 +69,6 @@ async def _prometheus_response(metrics: Metrics) -> ApiResponse:
 
 
 def _process_text() -> str:
-    from registry.agent.telemetry.host import measure_process  # late: psutil loads slowly
-
     return render_process(measure_process())
 
 

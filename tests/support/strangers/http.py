@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack
 
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.testing.agent_cluster import loopback_address
 from support.strangers import HOLD_S, Stranger, Target, dial, drain, many, push
 
@@ -85,7 +85,7 @@ def asks_without_reading(target: Target) -> None:
 
 def asks_with_extremes(target: Target) -> None:
     """Send out-of-range parameters to each endpoint that reads."""
-    paths = sorted({path for family in families() for path in family.routes.table})
+    paths = sorted({path for routes in TABLES for path in routes.table})
     streams = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/internal/ui/events")
     server = target.any_server()
     for path in target.chance.sample(paths, k=min(40, len(paths))):

@@ -206,7 +206,7 @@ async def test_a_port_in_use_is_reported() -> None:
                 f"ports.dns: cannot listen on {HOST}:{running.port} ({name}): "
                 "the port is taken; stop the other program or choose another port"
             )
-        second = DnsServer(running.agent, listeners=[ListenAddress(HOST), taken])
+        second = DnsServer(make_facade(), listeners=[ListenAddress(HOST), taken])
         with pytest.raises(ConfigError):
             await second.start()
         open_socket(ListenAddress(*second.addresses[0]), socket.SOCK_DGRAM).close()  # free again

@@ -19,7 +19,7 @@ import registry.http
 from registry.hooks import HttpRoute
 from registry.http import openapi, pipeline
 from registry.http.api import ApiRequest, ApiResponse, Parameters, Routes, text_response
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.operations import Operation, Parameter, Refusal, matches
 from registry.http.plugin_routes import add_plugin_routes
 from registry.http.routing import RoutedPattern, Router
@@ -40,7 +40,7 @@ NOT_CALLED = {"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/agent/leave"
 
 
 def core() -> Router:
-    router = Router(family.routes for family in families())
+    router = Router(TABLES)
     router.include(openapi.routes_of(router))
     return router
 
@@ -222,7 +222,7 @@ async def handlers() -> Handlers:
     plugins = Plugins.load()
     facade = make_facade(local=local, plugins=plugins, backend=backend)
     router = core()
-    return Handlers(facade, *(family.routes for family in families()), openapi.routes_of(router))
+    return Handlers(facade, *TABLES, openapi.routes_of(router))
 
 
 async def nothing() -> AsyncIterator[bytes]:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from registry.hooks import HttpRoute
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.plugin_routes import add_plugin_routes
 from registry.http.routing import Router, clean_path, is_printable, location
 
@@ -92,7 +92,7 @@ def router_table() -> Routes:
 
 
 def test_no_two_families_serve_the_same_operation() -> None:
-    router = Router(family.routes for family in families())
+    router = Router(TABLES)
     assert len(router.endpoints()) > 90
 
 

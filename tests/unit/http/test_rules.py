@@ -15,7 +15,7 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.params import DATACENTER
 from registry.http.pipeline import RequestPipeline
 from registry.http.routing import Router
@@ -373,8 +373,8 @@ QUERIES = {
 def reads_of_datacenters() -> Iterator[str]:
     """Yield a path for every read that accepts `?dc=`, with a valid argument."""
     fit = defaultdict(lambda: "x", kind="service-defaults", key="x")
-    for family in families():
-        for pattern, methods in family.routes.table.items():
+    for routes in TABLES:
+        for pattern, methods in routes.table.items():
             for operation in methods["GET"].operations if "GET" in methods else ():
                 if DATACENTER in operation.all_parameters():
                     path = pattern + operation.path_template().format_map(fit)
@@ -385,7 +385,7 @@ def reads_of_datacenters() -> Iterator[str]:
 async def test_every_read_uses_the_requested_datacenter(path: str) -> None:
     config = AgentConfig(acl=Acl(enabled=path.startswith("/v1/acl/")))
     facade = make_facade(config=config, datacenters=UnknownDatacenters())
-    api = Handlers(facade, *(family.routes for family in families()))
+    api = Handlers(facade, *TABLES)
     response = await api.request("GET", f"{path}&dc=nowhere")
     assert (response.status, response.body) == (500, b"No path to datacenter")
 
@@ -393,6 +393,6 @@ async def test_every_read_uses_the_requested_datacenter(path: str) -> None:
 @pytest.mark.parametrize("family", ["catalog", "coordinate"])
 async def test_listing_datacenters_ignores_dc(family: str) -> None:
     facade = make_facade(datacenters=UnknownDatacenters())
-    api = Handlers(facade, *(each.routes for each in families()))
+    api = Handlers(facade, *TABLES)
     [shown] = await api.json("GET", f"/v1/{family}/datacenters?dc=nowhere")
     assert (shown["Datacenter"] if family == "coordinate" else shown) == "dc1"

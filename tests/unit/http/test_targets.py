@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.params import DATACENTER
 from registry.http.queries import read_options
 from registry.state.base import Command
@@ -52,7 +52,7 @@ class TwoDatacenters:
     def __init__(self) -> None:
         self.here, self.there = CountingBackend(), CountingBackend()
         facade = make_facade(backend=self.here, datacenters=self)
-        self.api = Handlers(facade, routes, *(family.routes for family in families()))
+        self.api = Handlers(facade, routes, *TABLES)
 
     def path(self, name: str) -> Any:
         return self.there if name == "dc2" else None

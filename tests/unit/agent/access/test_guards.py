@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.operations import EACH
 from support.closed_agent import LIMIT_S, ROOT, ClosedAgent, closed_agent
 
@@ -35,7 +35,7 @@ def test_an_endpoint_of_the_agent_cannot_omit_its_guard() -> None:
 async def test_no_operation_serves_a_token_without_rights(agent: ClosedAgent) -> None:
     await agent.root("PUT /v1/event/fire/payroll")
     token, asked = await agent.grant(), 0
-    tables = (item for family in families() for item in family.routes.table.items())
+    tables = (item for routes in TABLES for item in routes.table.items())
     for pattern, method, route in ((path, *item) for path, each in tables for item in each.items()):
         guard = route.operations[0].guard if route.operations else None
         if guard is None or not guard.resource:

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-import subprocess
 import sys
 from contextlib import closing
-from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +19,6 @@ from registry.config.definitions import CheckDefinition
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, StorageError
 from registry.plugins import Plugins
-from registry.plugins.discovery import GROUP, may_be_installed
 from registry.state.regexp import Pattern
 from registry.storage.rocks import RocksStore
 from registry.testing.in_process import agent_in_process
@@ -29,13 +26,8 @@ from registry.testing.process import AgentProcess
 from registry.values.durations import SECOND
 from support.swim import SwimPool
 
-#: Modules that a server without security, checks and plugins does not need.
-UNUSED = {
-    "anyio._backends", "argparse", "click", "cryptography", "dns.name", "grpc", "html",
-    "http.client", "httpx", "jwt", "lark", "multiprocessing", "psutil", "re2",
-    "registry.dns.resolver", "registry.http.acl.views", "registry.http.openapi",
-    "registry.server.access.gate", "starlette.responses", "tarfile",
-}  # fmt: skip
+#: Large libraries that a server without security, checks and plugins does not need.
+UNUSED = {"cryptography", "grpc", "httpx", "jwt", "lark", "re2"}
 
 
 def test_a_plain_agent_loads_no_large_library(tmp_path: Path) -> None:
@@ -46,35 +38,7 @@ def test_a_plain_agent_loads_no_large_library(tmp_path: Path) -> None:
         agent.kill()
     loaded = set(re.findall(r"import '([\w.]+)' #", agent.log_path.read_text()))
     assert "rocksdict" in loaded
-    unused = UNUSED if entry_points(group=GROUP) else {*UNUSED, "importlib.metadata", "shutil"}
-    assert not loaded & unused
-
-
-def test_a_deferred_package_is_completed_for_other_users() -> None:
-    program = """
-import sys
-from registry.libraries import defer_package
-defer_package("json", JSONEncoder="encoder", dumps="moved")
-from json import JSONEncoder
-assert "json.decoder" not in sys.modules
-import json
-assert json.dumps(json.loads("[1]")) == "[1]" and not hasattr(json, "nothing")
-"""
-    subprocess.run([sys.executable, "-c", program], check=True)
-
-
-@pytest.mark.parametrize("group", [GROUP, "registry_other"])
-@pytest.mark.parametrize("folder", ["a-1.dist-info", "A.egg-info", "EGG-INFO"])
-def test_the_search_for_plugins_is_skipped_only_without_any(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str, folder: str
-) -> None:
-    info = tmp_path / "a-1.egg" / folder
-    info.mkdir(parents=True)
-    (info / "METADATA").write_text("Name: a\n")
-    (info / "entry_points.txt").write_text(f"[{group}]\na = a\n")
-    with monkeypatch.context() as patch:
-        patch.setattr(sys, "path", [str(tmp_path / "missing"), str(info.parent)])
-        assert may_be_installed() == bool(entry_points(group=GROUP)) == (group == GROUP)
+    assert not loaded & UNUSED
 
 
 @pytest.mark.parametrize(("members", "timers_max"), [(1, 6), (3, 70)])

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.params import INDEX
 from registry.http.routing import Router
 from registry.raft.messages import Entry, EntryKind
@@ -105,7 +105,7 @@ OF_THE_AGENT = {"/v1/agent/service/{service}", "/v1/event/list"}
 
 
 def endpoints_with_index() -> Iterator[str]:
-    for endpoint in Router(family.routes for family in families()).endpoints():
+    for endpoint in Router(TABLES).endpoints():
         for operation in endpoint.operations.get("GET", ()):
             if INDEX in operation.parameters:
                 yield endpoint.pattern + operation.path_template()
@@ -169,7 +169,7 @@ async def first_errors(commands: list[Command]) -> list[str]:
     """Apply commands until one causes errors. Return the errors and the command."""
     backend = InstantBackend()
     backend.machine.apply([Entry(10, 1, EntryKind.NOOP)])
-    api = Handlers(make_facade(backend=backend), *(family.routes for family in families()))
+    api = Handlers(make_facade(backend=backend), *TABLES)
     async with asyncio.TaskGroup() as group:
         clients = [Client(api, group, url) for urls in URLS.values() for url in urls]
         for client in clients:

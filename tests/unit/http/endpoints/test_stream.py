@@ -16,7 +16,7 @@ import pytest
 
 from registry.errors import NoLeader
 from registry.event_stream import StreamEvent, read_events
-from registry.http.app import families
+from registry.http.app import TABLES
 from registry.http.endpoints import stream
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
@@ -74,7 +74,7 @@ class Client:
     """Follows topics of one agent."""
 
     def __init__(self, backend: InstantBackend, *topics: str, api: Handlers | None = None) -> None:
-        tables = (family.routes for family in families())
+        tables = TABLES
         self.api = api or Handlers(make_facade(backend=backend), *tables)
         self.mirror = Mirror()
         self._url = "/v1/stream?" + "&".join(f"topic={topic}" for topic in topics)
