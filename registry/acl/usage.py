@@ -7,13 +7,13 @@ not on the path of any request.
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from registry.acl.rights import ACCESSES, Decision, Need, Rights
 from registry.acl.rules import NAMED, UNNAMED
 from registry.values.acl import TokenUsage
+from registry.values.bounded_dict import BoundedDict
 
 #: Different needs of one token. One policy cannot hold many more rules.
 TOKEN_NEEDS_MAX: Final = 2000
@@ -38,25 +38,19 @@ class UsageLog:
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._lock = threading.Lock()
-        self._tokens: OrderedDict[str, TokenUsage] = OrderedDict()
-        self._size = 0  # tokens and their needs
+        self._tokens = BoundedDict[str, TokenUsage](NEEDS_MAX)
         self._since_ms = now_ms()  # nothing was forgotten after this time
 
     def add(self, accessor: str, need: Need) -> None:
         with self._lock:
-            if (usage := self._tokens.get(accessor)) is None:
-                usage = self._tokens[accessor] = TokenUsage(self._since_ms)
-                self._size += 1
-            self._tokens.move_to_end(accessor)
+            usage = self._tokens.use(accessor) or TokenUsage(self._since_ms)
             if need in usage.needs:
                 return
             if len(usage.needs) < TOKEN_NEEDS_MAX and fits_in_a_rule(need.name):
                 usage.needs.add(need)
-                self._size += 1
             else:
                 usage.is_complete = False
-            while self._size > NEEDS_MAX:
-                self._size -= 1 + len(self._tokens.popitem(last=False)[1].needs)
+            if self._tokens.put(accessor, usage, 1 + len(usage.needs)):
                 self._since_ms = self._now_ms()
 
     def of(self, accessor: str) -> TokenUsage:

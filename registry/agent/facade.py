@@ -18,6 +18,7 @@ from registry.agent.process.logs import LogTap
 from registry.agent.telemetry.metrics import Metrics
 from registry.server.rpc.calls import Call, DatacenterServers
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.values.bounded_dict import BoundedDict
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member
@@ -180,7 +181,9 @@ class AgentFacade:
     answer_source: AnswerSource | None = None
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
-    _bound: dict[str, AgentFacade] = field(init=False, default_factory=dict, repr=False)
+    _bound: BoundedDict[str, AgentFacade] = field(
+        init=False, default_factory=lambda: BoundedDict(_BOUND_MAX), repr=False
+    )
     #: The methods of the backend that nearly every request uses.
     read: Callable[[Query, ReadOptions], Awaitable[ReadResult]] = field(init=False)
     write: Callable[[Command], Awaitable[Any]] = field(init=False)
@@ -210,8 +213,6 @@ class AgentFacade:
         bound = replace(self, token=text, backend=self.backend.acting_as(text))
         if isinstance(self.events, EventsElsewhere):
             bound = bound.through(self.datacenter, bound.backend)
-        if len(self._bound) >= _BOUND_MAX:
-            del self._bound[next(iter(self._bound))]
         if len(token) <= _TOKEN_LENGTH_MAX:
             self._bound[token] = bound
         return bound

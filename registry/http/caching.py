@@ -16,7 +16,6 @@ from __future__ import annotations
 import hashlib
 import re
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from copy import copy
 
@@ -26,6 +25,7 @@ from msgspec.structs import replace
 from registry.http.api import ApiRequest
 from registry.http.params import CACHE_CONTROL, FILTER, INVALID_CACHE_CONTROL
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.values.bounded_dict import BoundedDict
 
 #: Most queries to remember; the least recently used one is dropped. Each takes about 300 bytes.
 ENTRIES_MAX = 4096
@@ -81,7 +81,7 @@ class AnswerCache:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         #: Digest of a query -> when it was last a MISS, and when it was last made.
-        self._times: OrderedDict[object, tuple[float, float]] = OrderedDict()
+        self._times = BoundedDict[object, tuple[float, float]](ENTRIES_MAX)
 
     def attached(self, request: ApiRequest) -> ApiRequest:
         """Return the request with an agent whose reads go through the cache."""
@@ -97,14 +97,12 @@ class AnswerCache:
         now = self._clock()
         # A digest has the same size for any query. A HIT must not show what other tokens asked.
         question = hashlib.blake2b(repr((request.token, question)).encode()).digest()
-        fetched_s, asked_s = self._times.pop(question, (now, now - ENTRY_TTL_S))
+        fetched_s, asked_s = self._times.get(question, (now, now - ENTRY_TTL_S))
         hit, age_s = now - asked_s < ENTRY_TTL_S and not waited, 0.0
         if not request.pattern.startswith(REFRESHED):
             age_s = now - fetched_s
             hit = hit and CacheControl.read(CACHE_CONTROL.of(request)).allows(age_s)
         self._times[question] = (fetched_s if hit else now, now)
-        if len(self._times) > ENTRIES_MAX:
-            self._times.popitem(last=False)
         return [("X-Cache", "HIT"), ("Age", f"{age_s:.0f}")] if hit else [("X-Cache", "MISS")]
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
+from collections.abc import Hashable
 
 import httpx
 import msgspec
@@ -17,7 +18,7 @@ from registry.client import key_path
 from registry.hooks import PluginContext
 from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
 from registry.http.operations import Answer, Operation, Parameter, Refusal
-from registry.values.sized_cache import SizedCache
+from registry.values.bounded_dict import BoundedDict
 
 from .settings import Settings
 from .targets import target_group
@@ -67,7 +68,7 @@ class Endpoint:
 
     def __init__(self) -> None:
         self._context: PluginContext | None = None
-        self._cache = SizedCache[CachedTargets](CACHED_BYTES_MAX)
+        self._cache = BoundedDict[Hashable, CachedTargets](CACHED_BYTES_MAX)
         self._request_slots = asyncio.Semaphore(CONCURRENT_MAX)
         #: Number of conversions, that is, cache misses.
         self.conversions = 0
@@ -75,7 +76,7 @@ class Endpoint:
     def configure(self, context: PluginContext) -> None:
         """Use the current settings, and clear the cache."""
         self._context = context
-        self._cache = SizedCache(CACHED_BYTES_MAX)
+        self._cache = BoundedDict(CACHED_BYTES_MAX)
 
     async def serve(self, request: ApiRequest) -> ApiResponse:
         if self._context is None:
@@ -99,7 +100,7 @@ class Endpoint:
         key, now = (service, search.key), time.monotonic()
         # The same index has other instances after the rights of the token have changed.
         index += hashlib.blake2b(body, digest_size=16).hexdigest()
-        cached = self._cache.get(key)
+        cached = self._cache.use(key)
         if cached is None or cached.index != index or now >= cached.until:
             settings: Settings = search.context.settings
             cached = CachedTargets(

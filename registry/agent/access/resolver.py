@@ -19,7 +19,6 @@ import hmac
 import logging
 import math
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -34,6 +33,7 @@ from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, 
 from registry.server.standing_tasks import StandingTasks
 from registry.state.acl.grants import Grant, ResolveToken, rights_of
 from registry.state.base import ReadOptions
+from registry.values.bounded_dict import BoundedDict
 from registry.values.durations import SECOND
 from registry.values.recorder import NullRecorder, Recorder
 
@@ -82,7 +82,7 @@ class TokenResolver:
         self._clock = clock or LoopClock()
         self._reports = reports
         self._master_rights = _master_rights(config.node_name)
-        self._kept: OrderedDict[str, _Kept] = OrderedDict()
+        self._kept = BoundedDict[str, _Kept](KEPT_MAX)
         self._warned_at = -math.inf
         #: Token -> the listeners, each with the rights that it relies on.
         self._listeners: dict[str, dict[Callable[[], None], Rights]] = {}
@@ -193,8 +193,6 @@ class TokenResolver:
         role_ttl_ns = acl.role_ttl_ns if grant.has_roles else math.inf
         ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns, role_ttl_ns) / SECOND
         self._kept[token] = _Kept(grant, rights, self._clock.monotonic() + ttl_s)
-        if len(self._kept) > KEPT_MAX:
-            self._kept.popitem(last=False)
 
     def _compile(self, grant: Grant, token: str) -> Rights:
         default_policy = "deny" if grant.denies_by_default else self._acl.default_policy

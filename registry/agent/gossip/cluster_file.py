@@ -15,6 +15,7 @@ from registry.errors import Corrupt, StorageError
 from registry.guarded_files import guard_of, read_guarded, write_guarded
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import cluster_of, is_cluster_id, is_server
+from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.agent")
@@ -37,7 +38,7 @@ class ClusterFile:
         self._changed = asyncio.Event()
         self.id = ""
         #: The gossip address of each server, by name.
-        self.servers: dict[str, str] = {}
+        self.servers = BoundedDict[str, str](SERVERS_MAX)
         if self._path is not None:
             try:
                 self._read(self._path)
@@ -73,8 +74,6 @@ class ClusterFile:
             self._changed.set()
         elif is_server(member.tags) and self.servers.get(member.name) != address:
             self.servers[member.name] = address
-            if len(self.servers) > SERVERS_MAX:
-                del self.servers[next(iter(self.servers))]
             self._changed.set()
 
     async def run(self) -> None:

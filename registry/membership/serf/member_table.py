@@ -25,6 +25,7 @@ from registry.errors import RemoteProtocolError
 from registry.membership.serf.messages import decode_tags
 from registry.membership.serf.values import MemberEvent, MemberEventKind
 from registry.membership.swim.wire import NodeState, SwimNode
+from registry.values.bounded_dict import BoundedDict
 from registry.values.members import Member, MemberStatus
 
 #: Any member can send intents about unknown names. Beyond this number the oldest is dropped.
@@ -69,7 +70,7 @@ class RecentIntents:
 
     def __init__(self, keep_ms: int) -> None:
         self._keep_ms = keep_ms
-        self._intents: dict[str, Intent] = {}
+        self._intents = BoundedDict[str, Intent](INTENTS_MAX)
 
     def __len__(self) -> int:
         return len(self._intents)
@@ -79,9 +80,6 @@ class RecentIntents:
         kept = self._intents.get(node)
         if kept is not None and l_time <= kept.l_time:
             return False
-        self._intents.pop(node, None)  # keeps the dict in order of arrival
-        if len(self._intents) >= INTENTS_MAX:
-            del self._intents[next(iter(self._intents))]
         self._intents[node] = Intent(kind, l_time, now_ms)
         return True
 

@@ -27,6 +27,7 @@ from registry.state.prepared import ExecuteQuery
 from registry.state.recent import ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.topics import ALL, Topic
+from registry.values.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from registry.server.access.observer import RightsObserver
@@ -68,7 +69,7 @@ class Gate:
         self._datacenter = datacenter
         self._default_policy = default_policy
         self._key_list_policy = key_list_policy
-        self._known: dict[str, Clearance] = {}
+        self._known = BoundedDict[str, Clearance](TOKENS_MAX)
         self._version = 0
         #: None unless this server records the use of rights.
         self.observer: RightsObserver | None = None
@@ -120,8 +121,6 @@ class Gate:
         if known is None or known.grant != grant:
             known = self.compile(grant)
         known.version = self._version
-        if len(self._known) >= TOKENS_MAX:
-            del self._known[next(iter(self._known))]
         self._known[token] = known
         return known
 

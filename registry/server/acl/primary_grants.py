@@ -28,6 +28,7 @@ from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.tasks import shielded
 from registry.values.acl import ANONYMOUS_SECRET
+from registry.values.bounded_dict import BoundedDict
 
 logger = logging.getLogger("registry.server.acl")
 
@@ -51,7 +52,7 @@ class PrimaryGrants:
     ) -> None:
         self._settings, self._reader, self._ask, self._now_s = settings, machine.reader, ask, now_s
         #: Secret -> the primary's answer, and the time until which it is fresh.
-        self._kept: dict[str, tuple[Grant, float]] = {}
+        self._kept = BoundedDict[str, tuple[Grant, float]](KEPT_MAX)
         #: Secrets that the state has. This saves two reads in each request.
         self._stored: set[str] = set()
         self._asked: dict[str, asyncio.Future[RegistryError | None]] = {}
@@ -126,8 +127,6 @@ class PrimaryGrants:
         # A local token of the primary is not valid here.
         if grant is None or grant.local or self.is_stored(secret):
             return
-        if len(self._kept) >= KEPT_MAX:
-            del self._kept[next(iter(self._kept))]
         ttl_s = self._settings.ttl_with_roles_s if grant.has_roles else self._settings.ttl_s
         self._kept[secret] = grant, self._now_s() + ttl_s
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, get_type_hints
@@ -28,8 +28,8 @@ from registry.state.mesh.settings import SETTINGS
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
 from registry.throttle import take_turn
 from registry.values import limits
+from registry.values.bounded_dict import BoundedDict
 from registry.values.quote import quote
-from registry.values.sized_cache import SizedCache
 
 if TYPE_CHECKING:
     from lark import Lark, Tree
@@ -204,7 +204,7 @@ class _Compiled(threading.local):
     """The compiled expressions of each thread, by expression, type of the items and mode."""
 
     def __init__(self) -> None:
-        self.cache = SizedCache[Predicate](32 << 20)
+        self.cache = BoundedDict[Hashable, Predicate](32 << 20)
 
 
 _compiled = _Compiled()
@@ -212,7 +212,7 @@ _compiled = _Compiled()
 
 async def compile_soon(expression: str, kind: type) -> Predicate:
     """Like `compile_expression`, for a request: it parses a long expression in a thread."""
-    if (test := _compiled.cache.get((expression, kind, False))) is not None:
+    if (test := _compiled.cache.use((expression, kind, False))) is not None:
         return test
     _validate_size(expression)
     await prepare_parser()
@@ -233,7 +233,7 @@ def compile_expression(
     """
     if not expression:
         return lambda item: True
-    if (test := _compiled.cache.get((expression, kind, strict))) is None:
+    if (test := _compiled.cache.use((expression, kind, strict))) is None:
         work = _Compilation(strict)
         test = _compile(tree or _parsed(expression), selectors_of(kind), DEPTH_MAX, work)
         size_bytes = _CHARACTER_BYTES * len(expression) + MEMORY_MAX * work.patterns

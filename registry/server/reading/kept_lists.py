@@ -14,7 +14,6 @@ ends, that read takes the long way, and the next read continues the work.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any, Final
@@ -30,6 +29,7 @@ from registry.state.key_listings import KvList
 from registry.state.machine import StateMachine
 from registry.state.recent import Followed
 from registry.storage.store import Reader
+from registry.values.bounded_dict import BoundedDict
 
 #: The size of all lists together, in stored bytes. Objects and JSON need about 6 times as much.
 BYTES_MAX: Final = 4 * 1024 * 1024
@@ -171,9 +171,12 @@ class KeptLists:
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
         self._generation = machine.generation
-        self._lists: OrderedDict[tuple[type, Followed], _KeptList] = OrderedDict()
-        #: The size of all lists, at most `BYTES_MAX`.
-        self.size = 0
+        self._lists = BoundedDict[tuple[type, Followed], _KeptList](BYTES_MAX)
+
+    @property
+    def size(self) -> int:
+        """The size of all lists in bytes."""
+        return self._lists.size
 
     def run(
         self, query: Query, rights: Rights | None, reader: FirstSlice
@@ -198,17 +201,11 @@ class KeptLists:
 
     def _current(self, query: _KeptQuery, part: Followed, reader: Reader) -> list[KeptRow] | None:
         if self._generation != self._machine.generation:
-            self._generation, self.size = self._machine.generation, 0
+            self._generation = self._machine.generation
             self._lists.clear()
         key = (type(query), part)
-        if (kept := self._lists.pop(key, None)) is None:
-            kept = _KeptList(part)
-        else:
-            self.size -= kept.size
+        kept = self._lists.get(key) or _KeptList(part)
         try:
             return kept.rows if kept.update(query, self._machine, reader) else None
         finally:
-            self._lists[key] = kept
-            self.size += kept.size
-            while self.size > BYTES_MAX:
-                self.size -= self._lists.popitem(last=False)[1].size
+            self._lists.put(key, kept, kept.size)

@@ -26,6 +26,7 @@ from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.tasks import task_group
+from registry.values.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from registry.server.consensus import ClusterConsensus
@@ -68,8 +69,8 @@ class Confirmation:
     def __post_init__(self) -> None:
         # Pairs of server id and address. The newest waiting pair is asked first, so that a real
         # server does not queue behind thousands of forged ones.
-        self._found: set[tuple[str, str]] = set()
-        self._waiting: dict[tuple[str, str], None] = {}
+        self._found = BoundedDict[tuple[str, str], None](KEPT_MAX)
+        self._waiting = BoundedDict[tuple[str, str], None](KEPT_MAX)
         self._arrived = asyncio.Event()
         #: Called when a server has answered for the first time.
         self.on_found: Callable[[], None] = lambda: None
@@ -92,10 +93,7 @@ class Confirmation:
         servers = self.consensus.configuration.servers
         if sum(server.role is VotingRole.LEARNER for server in servers) >= LEARNERS_MAX:
             return f"there are {LEARNERS_MAX} learners already"
-        self._waiting.pop(wanted, None)
         self._waiting[wanted] = None
-        if len(self._waiting) > KEPT_MAX:
-            del self._waiting[next(iter(self._waiting))]
         self._arrived.set()
         return "it has not answered yet"
 
@@ -114,9 +112,7 @@ class Confirmation:
                 await self._arrived.wait()
             (server_id, address), _ = self._waiting.popitem()
             if await self._id_at(address) == server_id:
-                if len(self._found) >= KEPT_MAX:
-                    self._found.clear()
-                self._found.add((server_id, address))
+                self._found[server_id, address] = None
                 self.on_found()
 
     async def _id_at(self, address: str) -> str:

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from registry.errors import RegistryError, SecretUnavailable
 from registry.hooks import KeyService
+from registry.values.bounded_dict import BoundedDict
 from registry.values.quote import quote
 
 #: Values per data key. Random nonces allow 2^32 (NIST SP 800-38D).
@@ -47,7 +48,7 @@ class Sealer:
         self._current: tuple[bytes, AESGCM] | None = None
         self._uses = 0
         self._wrapping = asyncio.Lock()
-        self._ciphers: dict[tuple[str, bytes], AESGCM] = {}
+        self._ciphers = BoundedDict[tuple[str, bytes], AESGCM](DATA_KEYS_MAX)
 
     async def seal(self, key: bytes, plain: bytes) -> bytes:
         try:
@@ -87,8 +88,6 @@ class Sealer:
         )
         plain = cipher.decrypt(sealed.nonce, sealed.ciphertext, key)
         self._ciphers[name] = cipher  # only now, so that a wrong key is not kept
-        if len(self._ciphers) > DATA_KEYS_MAX:
-            del self._ciphers[next(iter(self._ciphers))]
         return plain
 
     def _named(self, name: str) -> KeyService:

@@ -7,8 +7,9 @@ starts.
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -22,6 +23,7 @@ from registry.state.access.catalog import (
 )
 from registry.state.base import MemoryQuery
 from registry.state.catalog.records import get_check
+from registry.values.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from registry.state.machine import StateMachine
@@ -42,17 +44,15 @@ class StatusChanges:
     """The times of recent status changes by check, ordered by the last change."""
 
     def __init__(self) -> None:
-        self._times: OrderedDict[CheckKey, deque[int]] = OrderedDict()
+        self._times = BoundedDict[CheckKey, deque[int]](CHECKS_MAX)
 
     def note(self, checks: Iterable[CheckKey], now_ms: int) -> None:
         for check in checks:
-            self._times.setdefault(check, deque(maxlen=CHANGES_MAX)).append(now_ms)
-            self._times.move_to_end(check)
-        while self._times:
-            times = next(iter(self._times.values()))
-            if len(self._times) <= CHECKS_MAX and times[-1] > now_ms - WINDOW_MS:
-                return
-            self._times.popitem(last=False)
+            times = self._times[check] = self._times.get(check, deque(maxlen=CHANGES_MAX))
+            times.append(now_ms)
+        begin = now_ms - WINDOW_MS
+        for check in list(takewhile(lambda each: self._times[each][-1] <= begin, self._times)):
+            del self._times[check]
 
     def flapping(self, now_ms: int) -> list[tuple[CheckKey, list[int]]]:
         """The flapping checks with the times of their changes."""

@@ -1,0 +1,71 @@
+"""A dictionary that drops its oldest entries when it is full."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator, MutableMapping
+from typing import TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class BoundedDict(MutableMapping[K, V]):
+    """Entries whose sizes add up to `size_max` at most, oldest first. Not thread-safe.
+
+    An entry has the size 1, unless `put` gives it another one, such as its bytes. Writing an entry
+    makes it the newest. Reading does not, except with `use`.
+    """
+
+    def __init__(self, size_max: int) -> None:
+        self._size_max = size_max
+        self._entries: OrderedDict[K, tuple[V, int]] = OrderedDict()
+        self.size = 0
+
+    def put(self, key: K, value: V, size: int) -> bool:
+        """Add or replace an entry. Returns whether any entry was dropped.
+
+        An entry that exceeds `size_max` is dropped itself, instead of all the others.
+        """
+        if key in self._entries:
+            del self[key]
+        if size > self._size_max:
+            return True
+        self._entries[key] = value, size
+        self.size += size
+        is_full = self.size > self._size_max
+        while self.size > self._size_max:
+            del self[next(iter(self._entries))]
+        return is_full
+
+    def use(self, key: K) -> V | None:
+        """Like `get`, but makes the entry the newest, so that the least recently used go first."""
+        if key not in self._entries:
+            return None
+        self._entries.move_to_end(key)
+        return self[key]
+
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the newest entry, as `dict` does."""
+        key, (value, size) = self._entries.popitem()
+        self.size -= size
+        return key, value
+
+    def clear(self) -> None:
+        self._entries.clear()
+        self.size = 0
+
+    def __getitem__(self, key: K) -> V:
+        return self._entries[key][0]
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self.put(key, value, 1)
+
+    def __delitem__(self, key: K) -> None:
+        self.size -= self._entries.pop(key)[1]
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._entries)
+
+    def __len__(self) -> int:
+        return len(self._entries)
