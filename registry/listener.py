@@ -23,7 +23,8 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from registry import open_files
-from registry.shares import Budget, Claim, RareWarning, caller_at
+from registry.log_limiter import LogLimiter
+from registry.shares import Budget, Claim, caller_at
 
 logger = logging.getLogger("registry.listener")
 
@@ -187,7 +188,7 @@ class Listener(Port):
         self._closing_max = min(max(2, self.shared.total // 32), ACCEPTED_AT_ONCE)
         self._attaching: dict[asyncio.Task[None], Accepted] = {}
         self._retry: asyncio.TimerHandle | None = None
-        self._warn = RareWarning(logger)
+        self._log_limiter = LogLimiter()
         self._is_closed = False
         sock.setblocking(False)
         sock.listen(open_files.BACKLOG)
@@ -217,7 +218,9 @@ class Listener(Port):
             except (BlockingIOError, ConnectionError):
                 return
             except OSError as error:
-                self._warn("cannot accept connections: port=%s error=%s", self.name, error.strerror)
+                if self._log_limiter.admits():
+                    text = "cannot accept connections: port=%s error=%s"
+                    logger.warning(text, self.name, error.strerror)
                 self.shared.loop.remove_reader(self._socket)
                 self._retry = self.shared.loop.call_later(RETRY_S, self._resume)
                 return

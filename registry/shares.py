@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
-import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -23,6 +21,7 @@ from weakref import WeakValueDictionary
 
 from registry import open_files
 from registry.errors import Overloaded
+from registry.log_limiter import LogLimiter
 
 logger = logging.getLogger("registry.shares")
 
@@ -34,12 +33,6 @@ CallerPath = tuple[str, ...]
 
 #: The caller for which the running task works. Empty for the agent's own work, which has no limit.
 current_caller: ContextVar[CallerPath] = ContextVar("current_caller", default=())
-
-#: A warning that callers can cause is repeated after this time at the earliest.
-WARNING_PAUSE_S: Final = 60.0
-
-#: The error lines that callers can cause in that time.
-ERROR_LINES_MAX: Final = 500
 
 #: What a call costs beside its own bytes: its task and its frames.
 CALL_BYTES: Final = 8 << 10
@@ -74,47 +67,6 @@ def outgoing_slots(purpose: str) -> asyncio.Semaphore:
     if (slots := _outgoing.get(key)) is None:
         slots = _outgoing[key] = asyncio.Semaphore(open_files.outgoing_max(purpose))
     return slots
-
-
-class RareWarning:
-    """Logs a warning at most once in `WARNING_PAUSE_S`, because a caller can repeat its cause."""
-
-    def __init__(self, log: logging.Logger) -> None:
-        self._log = log
-        self._logged_at_s = -math.inf
-
-    def __call__(self, text: str, *arguments: object) -> None:
-        if (now_s := time.monotonic()) - self._logged_at_s >= WARNING_PAUSE_S:
-            self._logged_at_s = now_s
-            self._log.warning(text, *arguments)
-
-
-class ErrorQuota:
-    """Admits `ERROR_LINES_MAX` log lines in `WARNING_PAUSE_S`, then logs how many it left out."""
-
-    def __init__(self, log: logging.Logger) -> None:
-        self._log = log
-        self._began_s = -math.inf
-        self._count = 0
-        self._timer: asyncio.TimerHandle | None = None
-
-    def admits(self) -> bool:
-        """Count one line, and return whether it may be logged."""
-        if (now_s := time.monotonic()) - self._began_s >= WARNING_PAUSE_S:
-            self._end_period()
-            self._began_s = now_s
-        self._count += 1
-        if self._count == ERROR_LINES_MAX + 1:
-            rest_s = self._began_s + WARNING_PAUSE_S - now_s
-            self._timer = asyncio.get_running_loop().call_later(rest_s, self._end_period)
-        return self._count <= ERROR_LINES_MAX
-
-    def _end_period(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            left_out = self._count - ERROR_LINES_MAX
-            self._log.error("Too many errors, some were not logged: left_out=%d", left_out)
-        self._began_s, self._count, self._timer = -math.inf, 0, None
 
 
 class _Holder:
@@ -184,7 +136,7 @@ class Budget:
         """`things` is for the log and for errors: "too many `things`"."""
         self.total, self.things = total, things
         self._all = _Holder(None)
-        self._warn = RareWarning(logger)
+        self._log_limiter = LogLimiter()
 
     @property
     def held(self) -> int:
@@ -214,8 +166,9 @@ class Budget:
         holder = self.holder_of(within)
         while not isinstance(holder, Claim):
             holder = next(iter(holder.by_size[max(holder.by_size)]))
-        text = "too many %s, dropping some of the caller that has the most: caller=%s"
-        self._warn(text, self.things, "".join(holder.caller[-1:]))
+        if self._log_limiter.admits():
+            text = "too many %s, dropping some of the caller that has the most: caller=%s"
+            logger.warning(text, self.things, "".join(holder.caller[-1:]))
         holder.is_displaced = True
         holder.release()
         holder.on_displaced()

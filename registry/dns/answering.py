@@ -37,6 +37,7 @@ from registry.dns.resolver import (
 from registry.dns.rules import Rules
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
+from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.shares import Budget, current_caller
 from registry.state.base import ReadOptions
@@ -63,7 +64,7 @@ class Answerer:
     def __init__(self, agent: AgentFacade) -> None:
         """Raise `ConfigError` if a configured domain name is invalid."""
         self._chance = random.Random()
-        self._failure_logged_at = -1.0
+        self._log_limiter = LogLimiter(period_s=1.0)
         self._recursing = Budget(RECURSING_MAX, "questions to recursors")
         self.configure(agent)
 
@@ -115,10 +116,7 @@ class Answerer:
 
     def _log_failure(self, request: DnsRequest, reason: str) -> None:
         """Log at ERROR at most once a second: without a leader, every question may fail."""
-        now = time.monotonic()
-        level = logging.ERROR if now - self._failure_logged_at >= 1.0 else logging.DEBUG
-        if level == logging.ERROR:
-            self._failure_logged_at = now
+        level = logging.ERROR if self._log_limiter.admits() else logging.DEBUG
         logger.log(level, 'rpc error: name=%s error="%s"', request.question.name.to_text(), reason)
 
     async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:

@@ -44,14 +44,17 @@ from registry.http.request_metrics import RequestMetrics
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
 from registry.http.subjects import Subject, Subjects
 from registry.http.targets import resolve
+from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.server.reading.shared_reads import SharedReads
-from registry.shares import ErrorQuota
 from registry.urls import shown_url
 from registry.values import limits
 from registry.values.durations import format_duration
 
 logger = logging.getLogger("registry.http")
+
+#: The error lines that clients can cause in a minute.
+ERROR_LINES_MAX = 500
 
 RESTRICTED = "Access is restricted"
 NOT_REDIRECTED = (
@@ -137,7 +140,7 @@ class RequestPipeline:
         self._kept: KeptAnswers | None = None
         self.cache = AnswerCache()
         self._shared = SharedReads()
-        self._error_quota = ErrorQuota(logger)
+        self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()
         self._timer = RequestMetrics(agent).timer
@@ -259,7 +262,7 @@ class RequestPipeline:
         except TooLarge as error:
             return self._with_head(text_response(str(error), 414))
         except ValueError as problem:
-            if self._error_quota.admits():
+            if self._log_limiter.admits():
                 client = format_address(incoming.client)
                 logger.error("Failed to decode query: from=%s error=%s", client, problem)
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
@@ -348,7 +351,7 @@ class RequestPipeline:
     def _error_response(
         self, request: ApiRequest, path: bytes, query: bytes, problem: Exception
     ) -> ApiResponse:
-        if self._error_quota.admits():
+        if self._log_limiter.admits():
             text = _quoted(limits.shortened(str(problem)))
             logger.error("Request error: %s error=%s", _described(request, path, query), text)
         response = to_response(problem)
@@ -366,6 +369,10 @@ def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
         return token
     scheme, _, token = headers.get("authorization", "").partition(" ")
     return token.strip() if scheme.lower() == "bearer" else ""
+
+
+def _log_left_out(count: int) -> None:
+    logger.error("Too many errors, some were not logged: left_out=%d", count)
 
 
 def _described(request: ApiRequest, path: bytes, query: bytes) -> str:

@@ -33,6 +33,7 @@ from registry.errors import (
     RemoteProtocolError,
 )
 from registry.listener import Accepted, Listener
+from registry.log_limiter import LogLimiter
 from registry.open_files import BACKLOG
 from registry.rpc import stream
 from registry.rpc.caller import NOT_A_SERVER
@@ -41,7 +42,7 @@ from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello, Side, Stream, StreamPhase
-from registry.shares import Budget, CallBudget, Claim, RareWarning, current_caller
+from registry.shares import Budget, CallBudget, Claim, current_caller
 from registry.values.limits import CALL
 from registry.values.recorder import Recorder
 from registry.values.value_room import LARGEST
@@ -55,8 +56,8 @@ logger = logging.getLogger("registry.rpc")
 #: change take minutes, and their callers send them again to another server.
 DRAIN_S = 0.5
 
-#: How many hosts to remember that were logged as refused.
-LOGGED_HOSTS_MAX = 1000
+#: Within one period, each refused host is logged once, and at most this many.
+REFUSAL_LINES_MAX, REFUSAL_PERIOD_S = 1000, 3600.0
 
 #: An acceptor allows this many times the calls that one agent sends.
 CALLS_SCALE = 2
@@ -125,7 +126,7 @@ class RpcServer:
         self.calls = CallBudget(CALLS_SCALE)
         self.unfinished = Budget(self.settings.unfinished_bytes_max, "unfinished requests")
         self.unsent = Budget(self.settings.unsent_bytes_max, "unread answers")
-        self.warn = RareWarning(logger)
+        self.log_limiter = LogLimiter()
         self.admit = admit
         self._socket: socket.socket | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -135,7 +136,7 @@ class RpcServer:
         #: The reserve of each server that was identified, by its id, with its IP address.
         self._reserves: dict[str, tuple[str, CallBudget]] = {}
         #: Hosts that were already logged as refused, each with the reason.
-        self._logged_hosts: set[tuple[str, str]] = set()
+        self._refusal_log_limiter = LogLimiter(REFUSAL_LINES_MAX, REFUSAL_PERIOD_S)
         self.end_reason = ""
         self._has_ended = False
 
@@ -242,7 +243,8 @@ class RpcServer:
         others = self._welcomed.get(caller.address, {})
         if not 0 < self.settings.connections_per_address_max <= len(others):
             return True
-        self.warn("too many connections from one address: peer=%s", caller.address)
+        if self.log_limiter.admits():
+            logger.warning("too many connections from one address: peer=%s", caller.address)
         oldest = min(others, key=lambda session: session.calls is not self.calls)
         if caller.hello.server_id:
             oldest.end()
@@ -264,12 +266,8 @@ class RpcServer:
 
     def log_refusal(self, host: str, reason: str) -> None:
         """Log a refused caller once per host and reason: agents call several times a second."""
-        if (host, reason) in self._logged_hosts:
-            return
-        if len(self._logged_hosts) >= LOGGED_HOSTS_MAX:
-            self._logged_hosts.clear()
-        self._logged_hosts.add((host, reason))
-        logger.warning("%s: peer=%s", reason, host)
+        if self._refusal_log_limiter.admits((host, reason)):
+            logger.warning("%s: peer=%s", reason, host)
 
     def remove_session(self, session: _Session, address: str) -> None:
         self._sessions.remove(session)
@@ -343,7 +341,8 @@ class _Session(asyncio.Protocol):
             )
             self.end()
         except RemoteProtocolError as problem:
-            self._server.warn("peer broke the protocol: peer=%s error=%s", self.host, problem)
+            if self._server.log_limiter.admits():
+                logger.warning("peer broke the protocol: peer=%s error=%s", self.host, problem)
             self.end()
         else:
             for frame in frames:

@@ -30,6 +30,7 @@ from registry.agent.access.tokens import AgentTokens
 from registry.agent.clock import Clock, LoopClock, pause
 from registry.config.values import AgentConfig
 from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, Unavailable
+from registry.log_limiter import LogLimiter
 from registry.server.standing_tasks import StandingTasks
 from registry.state.acl.grants import Grant, ResolveToken, rights_of
 from registry.state.base import ReadOptions
@@ -83,7 +84,7 @@ class TokenResolver:
         self._reports = reports
         self._master_rights = _master_rights(config.node_name)
         self._kept = BoundedDict[str, _Kept](KEPT_MAX)
-        self._warned_at = -math.inf
+        self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
         #: Token -> the listeners, each with the rights that it relies on.
         self._listeners: dict[str, dict[Callable[[], None], Rights]] = {}
         self._followers = StandingTasks(self._follow)
@@ -147,9 +148,8 @@ class TokenResolver:
         return kept.rights
 
     def _while_down(self, token: str, problem: Unavailable) -> Rights:
-        policy, now = self._acl.down_policy, self._clock.monotonic()
-        if now - self._warned_at >= WARNING_INTERVAL_S:
-            self._warned_at = now
+        policy = self._acl.down_policy
+        if self._log_limiter.admits():
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, problem)
         if policy == "allow":
             return _DOWN_ALLOWED

@@ -17,6 +17,7 @@ from registry.agent.telemetry.metrics import INTERVAL_S, Metrics
 from registry.agent.telemetry.statsd_lines import DogStatsdLines, StatsdLines, packets
 from registry.config.telemetry import UNIX, host_and_port
 from registry.config.values import Telemetry
+from registry.log_limiter import LogLimiter
 
 logger = logging.getLogger("registry.agent")
 
@@ -42,11 +43,10 @@ class StatsdSink:
     kind: socket.SocketKind
     lines: StatsdLines
     metrics: Metrics
-    _warned_at_s: float = -math.inf
 
     async def run(self) -> None:
         """Send until cancelled."""
-        now_s = asyncio.get_running_loop().time
+        log_limiter = LogLimiter(period_s=RESOLVE_S, clock=asyncio.get_running_loop().time)
         while True:
             try:
                 async with asyncio.timeout(SEND_S):
@@ -54,8 +54,7 @@ class StatsdSink:
                 with connection:
                     await self._send_to(connection)
             except (OSError, UnicodeError) as error:  # the latter: not a possible host name
-                if now_s() - self._warned_at_s >= RESOLVE_S:
-                    self._warned_at_s = now_s()
+                if log_limiter.admits():
                     text = "cannot send metrics, will try again: %s=%s error=%s"
                     logger.warning(text, self.key, self.address, str(error) or "timed out")
                 # A lookup that has timed out still holds one of the resolver's few threads.

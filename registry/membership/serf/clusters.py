@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
+from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import (
     cluster_of,
@@ -31,8 +32,7 @@ from registry.values.members import Member, MemberStatus
 #: After its start, a client agent has this time to find a live server of its own cluster.
 SEARCH_MS = 5000
 
-#: Each refused member is logged once in this time, and no more than this many members.
-LOG_INTERVAL_MS = 60_000
+#: Each refused member is logged once a minute, and no more than this many members.
 LOGGED_MAX = 32
 
 _REMEDY = "to move a client agent, stop it and delete the file cluster-id in its data directory"
@@ -41,8 +41,8 @@ _REMEDY = "to move a client agent, stop it and delete the file cluster-id in its
 class ClusterFilter:
     def __init__(self, context: SerfContext, gone: GoneMembers) -> None:
         self._context, self._gone = context, gone
-        self._started_ms = self._logged_since_ms = context.now_ms
-        self._logged: set[str] = set()
+        self._started_ms = context.now_ms
+        self._log_limiter = LogLimiter(LOGGED_MAX, clock=lambda: context.now_ms / 1000)
         #: By datacenter, the name of a server that was alive last time. This saves a search.
         self._witnesses: dict[str, str] = {}
         #: Whether this member has joined a pool, or a pool has shown that it lists this member.
@@ -171,10 +171,7 @@ class ClusterFilter:
         )
         if is_client(member.tags) or is_client(context.tags):
             reason += f" ({_REMEDY})"
-        if context.now_ms - self._logged_since_ms >= LOG_INTERVAL_MS:
-            self._logged, self._logged_since_ms = set(), context.now_ms
-        if reason not in self._logged and len(self._logged) < LOGGED_MAX:
-            self._logged.add(reason)
+        if self._log_limiter.admits(reason):
             context.note(f"refused a member: {reason}")
         return reason
 

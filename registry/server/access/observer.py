@@ -13,6 +13,7 @@ from typing import Final
 
 from registry.acl.rights import Decision, Need, Rights
 from registry.acl.usage import NAME_BYTES_MAX, RecordingRights, UsageLog
+from registry.log_limiter import LogLimiter
 from registry.values.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
@@ -33,8 +34,7 @@ class RightsObserver:
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._uncounted: Counter[tuple[str, str]] = Counter()
-        self._logged: set[Decision] = set()
-        self._period_ends_s = 0.0
+        self._log_limiter = LogLimiter(LINES_MAX, PERIOD_S)
 
     def watched(self, rights: Rights, on_use: Callable[[Need], None] | None = None) -> Rights:
         """Return rights that pass each use to `on_use`, or else record it in `usage`."""
@@ -47,12 +47,8 @@ class RightsObserver:
             if not self._uncounted:
                 self._loop.call_soon_threadsafe(self._update_metrics)
             self._uncounted[resource, access] += 1
-            if (now_s := time.monotonic()) >= self._period_ends_s:
-                self._period_ends_s = now_s + PERIOD_S
-                self._logged.clear()
-            if denial in self._logged or len(self._logged) >= LINES_MAX:
+            if not self._log_limiter.admits(denial):
                 return
-            self._logged.add(denial)
         logger.warning(
             "observe mode allows what the rules deny: "
             "accessor=%s resource=%s name=%s access=%s rule=%s policy=%s",

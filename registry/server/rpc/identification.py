@@ -26,6 +26,7 @@ from contextlib import suppress
 import msgspec
 
 from registry.errors import RegistryError
+from registry.log_limiter import LogLimiter
 from registry.rpc.pool import Pool
 from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
@@ -47,8 +48,8 @@ RETRY_S = 0.1
 #: A nonce is kept this long after its connection has ended, because the question may come late.
 _NONCE_KEPT_S = 5.0
 
-#: How many refused callers are remembered for the log: attackers must not fill the memory.
-_REFUSALS_MAX = 256
+#: Within one period, each refused caller is logged once, and at most this many.
+_LINES_MAX, _PERIOD_S = 256, 3600.0
 
 
 class VouchCall(msgspec.Struct, frozen=True, array_like=True):
@@ -90,7 +91,7 @@ class Identification:
         self._addresses = addresses
         self._pool = pool
         self._attempts: set[asyncio.Timeout] = set()
-        self._logged: set[tuple[str, str]] = set()
+        self._log_limiter = LogLimiter(_LINES_MAX, _PERIOD_S)
 
     def addresses_changed(self) -> None:
         """Ask again at once: a server that could not be reached may have a new address."""
@@ -160,9 +161,5 @@ class Identification:
 
     def _log(self, host: str, reason: str) -> None:
         """Log each reason once: a refused caller retries every other second."""
-        if (host, reason) in self._logged:
-            return
-        if len(self._logged) >= _REFUSALS_MAX:
-            self._logged.clear()
-        self._logged.add((host, reason))
-        logger.warning("refused a raft connection: %s", reason)
+        if self._log_limiter.admits((host, reason)):
+            logger.warning("refused a raft connection: %s", reason)

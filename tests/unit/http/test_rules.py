@@ -9,7 +9,6 @@ from typing import Any
 import httpx
 import pytest
 
-from registry import shares
 from registry.agent.facade import Backend
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
@@ -17,7 +16,7 @@ from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.app import TABLES
 from registry.http.params import DATACENTER
-from registry.http.pipeline import RequestPipeline
+from registry.http.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.routing import Router
 from registry.server.rpc.calls import Call
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -316,17 +315,18 @@ async def test_request_lines_hide_tokens(
 
 @pytest.mark.parametrize("url", ["/v1/kv/a?index=x", "/v1/kv/a?b=%zz"])
 async def test_a_flood_of_errors_is_counted_instead_of_logged(
+    server: Any,
     client: httpx.AsyncClient,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
     url: str,
 ) -> None:
-    for _ in range(shares.ERROR_LINES_MAX + 7):
+    for _ in range(ERROR_LINES_MAX + 7):
         assert (await client.get(url)).is_error
-    assert len(caplog.records) == shares.ERROR_LINES_MAX
-    monkeypatch.setattr(shares, "WARNING_PAUSE_S", 0.0)
+    assert len(caplog.records) == ERROR_LINES_MAX
+    monkeypatch.setattr(server.request_pipeline._log_limiter, "_ends_s", 0.0)
     await client.get(url)
-    summary, error = caplog.records[shares.ERROR_LINES_MAX :]
+    summary, error = caplog.records[ERROR_LINES_MAX:]
     assert summary.getMessage() == "Too many errors, some were not logged: left_out=7"
     assert error.msg == caplog.records[0].msg
 

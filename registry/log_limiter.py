@@ -1,0 +1,55 @@
+"""Limits log lines whose cause a caller or a peer can repeat at will."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Hashable
+
+
+class LogLimiter:
+    """Admits `lines_max` lines in a period, which begins with its first line. Not thread-safe.
+
+    `report` receives the number of lines beyond the limit when their period ends. Only that needs
+    an event loop, so a core can use a limiter with its own clock.
+    """
+
+    def __init__(
+        self,
+        lines_max: int = 1,
+        period_s: float = 60.0,
+        *,
+        clock: Callable[[], float] = time.monotonic,
+        report: Callable[[int], None] | None = None,
+    ) -> None:
+        self._lines_max, self._period_s = lines_max, period_s
+        self._clock, self._report = clock, report
+        self._ends_s = -math.inf
+        self._count = 0
+        self._keys: set[Hashable] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def admits(self, key: Hashable = None) -> bool:
+        """Return whether a line may be logged now. Of lines with the same key, only one may."""
+        if (now_s := self._clock()) >= self._ends_s:
+            self._end_period()
+            self._ends_s = now_s + self._period_s
+        if key in self._keys:
+            return False
+        self._count += 1
+        if self._count <= self._lines_max:
+            if key is not None:
+                self._keys.add(key)
+            return True
+        if self._report is not None and self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(self._ends_s - now_s, self._end_period)
+        return False
+
+    def _end_period(self) -> None:
+        if self._report is not None and self._timer is not None:
+            self._timer.cancel()
+            self._report(self._count - self._lines_max)
+        self._ends_s, self._count, self._timer = -math.inf, 0, None
+        self._keys.clear()
