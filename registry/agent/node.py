@@ -18,7 +18,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TextIO
 
@@ -129,6 +129,7 @@ class AgentNode:
         self._left = asyncio.Event()
         self.reload_wanted = asyncio.Event()
         self._failing = asyncio.Event()
+        self._has_caught_up = asyncio.Event()
         #: The failure that stops the agent, if any.
         self.failure: Exception | None = None
         #: Called at once with the failure, before anything is closed.
@@ -210,7 +211,7 @@ class AgentNode:
     def _role(self) -> AgentRole:
         if self._store is None:
             return ClientRole(self.config, self._metrics, self.data_dir)
-        role = ServerRole(
+        return ServerRole(
             self.config,
             self.node_id,
             self._store,
@@ -218,9 +219,11 @@ class AgentNode:
             self.plugins,
             self._metrics,
             self._front_ends.show_record,
+            on_failure=self._fail,
+            has_own_checks=self._has_caught_up,
+            replication_token=lambda: self.tokens.replication,
+            observer=self._observer,
         )
-        role.server.on_failure = self._fail
-        return role
 
     def _pools(self, role: AgentRole, on_event: Callable[[str, bytes], None]) -> Pools:
         config = self.config
@@ -250,9 +253,8 @@ class AgentNode:
             lambda: len(pools.members()),
             orders,
             lambda is_outdated: pools.announce_outdated(is_outdated),
+            has_caught_up=self._has_caught_up,
         )
-        if isinstance(role, ServerRole):
-            role.server.reads.has_own_checks = sync.has_caught_up
 
         def on_event(name: str, payload: bytes) -> None:
             if name == NEW_LEADER:
@@ -292,8 +294,6 @@ class AgentNode:
             )
             local.acting_as = lambda token: facade.acting_as(token or self.tokens.default)
             self.tokens.listeners.append(sync.trigger_full)
-            if isinstance(role, ServerRole) and role.server.secondary is not None:
-                role.server.secondary.replication_token = lambda: self.tokens.replication
         watches = Watches(facade, self._front_ends.render_watch, self.data_dir)
         faces = [make(facade) for make in self._front_ends.makers]
         metrics_feed = StandingTasks(partial(feed, self._metrics))
@@ -377,14 +377,15 @@ class AgentNode:
             self.plugins.close()
 
     def _observe(self, role: AgentRole) -> UsageReports | None:
-        """Make both gates record the use of rights, if the configuration asks for that."""
+        return UsageReports(self._observer, role.backend) if self._observer else None
+
+    @cached_property
+    def _observer(self) -> RightsObserver | None:
+        """Records the use of rights in both gates, if the configuration asks for that."""
         acl = self.config.acl
-        if not acl.observes and not acl.record_usage:
+        if not (acl.enabled and (acl.observes or acl.record_usage)):
             return None
-        observer = RightsObserver(observes=acl.observes, count=self._metrics.count)
-        if isinstance(role, ServerRole) and role.server.gate is not None:
-            role.server.gate.observe_with(observer)
-        return UsageReports(observer, role.backend)
+        return RightsObserver(observes=acl.observes, count=self._metrics.count)
 
     def _metrics_sinks(self) -> dict[str, MetricsSink]:
         return {sink.name: sink for sink in self.plugins.metrics_sinks()}

@@ -18,9 +18,9 @@ from registry.agent.autopilot import configured_autopilot
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade, Backend, Datacenters
 from registry.agent.gossip.cluster_file import ClusterFile
-from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pool_settings import announced_level
 from registry.agent.gossip.pools import Pools
+from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
@@ -34,18 +34,22 @@ from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServerSettings
 from registry.rpc.stream import ConnectionLimits, Hello
+from registry.server.access.observer import RightsObserver
+from registry.server.acl.settings import AclSettings
+from registry.server.build import build_server
 from registry.server.change_feed import RowView
+from registry.server.host import Host, ServerPlugins
 from registry.server.members import server_of, servers_of
 from registry.server.reconcile import LocalServerFacts
 from registry.server.recovery import recover_from_file
-from registry.server.rpc.network import NetworkSettings, ServerNetwork
-from registry.server.server import Server, ServerSettings
+from registry.server.rpc.calls import WITH_TOKEN, CertificateCall
+from registry.server.rpc.network import NetworkSettings
+from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped
 from registry.state import cluster
 from registry.state.level import validate_state_level
@@ -59,7 +63,6 @@ from registry.values.members import Member, MemberStatus
 
 if TYPE_CHECKING:
     from registry.agent.client_backend import ClientBackend
-    from registry.server.access.gate import Gate
 from registry.values.retries import OUTAGE_S_MAX
 
 logger = logging.getLogger("registry.agent")
@@ -244,27 +247,54 @@ class ServerRole(AgentRole):
         plugins: Plugins,
         metrics: Metrics,
         show_record: RowView,
+        *,
+        on_failure: Callable[[Exception], None],
+        has_own_checks: asyncio.Event,
+        replication_token: Callable[[], str],
+        observer: RightsObserver | None,
     ) -> None:
-        """Take ownership of `store` and bind the RPC port. Raises `ConfigError`, `StorageError`."""
+        """Take ownership of `store` and bind the RPC port. Raises `ConfigError`, `StorageError`.
+
+        `registry.server.host.Host` describes the keyword arguments.
+        """
         self._config = config
         self._store = store
         self._metrics = metrics
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
+        self._pools: Pools | None = None
         try:
-            self.server = _make_server(
-                config, node_id, data_dir, store, plugins, show_record, metrics, self._limits
+            machine = _open_state(config, node_id, data_dir, store)
+            self.security = RpcSecurity(security_rules(config))
+            self._issuer = None
+            if config.auto_encrypt.allow_tls:
+                from registry.agent.encryption.issuer import CertificateIssuer  # late: loads slowly
+
+                self._issuer = CertificateIssuer(machine.reader, config)
+            settings = server_settings(config, node_id, data_dir, self.security)
+            engines = _LogEngines(plugins, config.first_engine)
+            host = Host(
+                gossip=ServerGossip(settings.facts.as_member(), lambda: self._pools),
+                plugins=_server_plugins(config, plugins),
+                recorder=metrics,
+                limit=self._limits.admit,
+                show_record=show_record,
+                open_log=engines.open_log,
+                on_configuration=engines.report_mismatch,
+                on_failure=on_failure,
+                has_own_checks=has_own_checks,
+                replication_token=replication_token,
+                observer=observer,
             )
+            calls = self._issuer.calls() if self._issuer else {}
+            self.server = build_server(settings, store, machine, host, calls=calls)
         except BaseException:
             self._store.close()
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
-        self.security = self.server.network.rpc.security
+        if self._issuer is not None:
+            self.server.network.rpc.applicant_methods = {CertificateCall.method, WITH_TOKEN}
+            self.security.accepting_issued = self._issuer.context
         ServerGauges(self.server, metrics)
-        self._issuer = None
-        if config.auto_encrypt.allow_tls:
-            from registry.agent.encryption.issuer import CertificateIssuer  # late: loads slowly
-
-            self._issuer = CertificateIssuer(self.server, config)
         self._plugins, self._secrets = plugins, config.secrets
         self._renew_sealer()
 
@@ -282,19 +312,15 @@ class ServerRole(AgentRole):
 
         enter_cluster(frozenset({ALL}))
         self.server.machine.topics.listen(enter_cluster)
-        self.server.attach(pools, pools.wan)
-        self.server.on_fire = lambda name, payload: pools.lan.user_event(PREFIX + name, payload)
-        self.server.on_keys = pools.change_keys
-        self.server.on_order = lambda node: pools.lan.user_event(ORDER, node.encode())
-        self.server.on_elected = lambda: pools.tell_new_leader(self._config.node_name)
+        self._pools = pools
+        for member in pools.members():
+            self.server.member_changed(member)
 
     def member_changed(self, member: Member) -> None:
         self.server.member_changed(member)
 
     def use_plugins(self, plugins: Plugins) -> None:
-        self.server.use_plugins(sinks=plugins.change_sinks(), validators=plugins.kv_validators())
-        if self.server.logins is not None:
-            self.server.logins.types = plugins.login_types()
+        self.server.use_plugins(_server_plugins(self._config, plugins))
         self._renew_sealer()
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
@@ -380,16 +406,10 @@ def open_store(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> 
     return store
 
 
-def _make_server(
-    config: AgentConfig,
-    node_id: str,
-    data_dir: Path | None,
-    store: Store,
-    plugins: Plugins,
-    show_record: RowView,
-    metrics: Metrics,
-    limits: RequestLimits,
-) -> Server:
+def _open_state(
+    config: AgentConfig, node_id: str, data_dir: Path | None, store: Store
+) -> StateMachine:
+    """Return the state in `store`, after a bootstrap or a recovery if one is due."""
     address = f"{config.advertise_addr}:{config.ports.server}"
     if data_dir is not None and stored_identity(store) is None:
         # If only the store was deleted, snapshots remain, perhaps from another cluster.
@@ -405,23 +425,12 @@ def _make_server(
     machine = StateMachine(store, skipped=skipped, report=log_failure)
     if data_dir is not None:
         recover_from_file(data_dir / "raft", store, machine, node_id)
-    network = ServerNetwork(
-        network_settings(config, node_id, RpcSecurity(security_rules(config))), metrics
-    )
-    engines = _LogEngines(plugins, config.first_engine)
-    driver = RaftDriver(
-        server_id=node_id,
-        store=store,
-        machine=machine,
-        transport=network.transport,
-        settings=raft_settings(config),
-        snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
-        reuses_id=bool(config.node_id),
-        born_at=born_at(data_dir / "store") if data_dir else 0,
-        open_log=engines.open_log,
-        recorder=metrics,
-    )
-    driver.configurations.subscribe(engines.report_mismatch)
+    return machine
+
+
+def server_settings(
+    config: AgentConfig, node_id: str, data_dir: Path | None, security: RpcSecurity
+) -> ServerSettings:
     node = node_registration(config, node_id)
     facts = LocalServerFacts(
         node_id=node_id,
@@ -433,10 +442,14 @@ def _make_server(
         node_meta=node.node_meta or {},
         feature_level=announced_level(config),
     )
-    network.enter_cluster(cluster.cluster_identity(machine.reader).id)
-    network.bind()
-    settings = ServerSettings(
-        facts,
+    return ServerSettings(
+        facts=facts,
+        network=network_settings(config, node_id, security),
+        raft=raft_settings(config),
+        acl=_acl_settings(config, data_dir) if config.acl.enabled else None,
+        snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
+        reuses_id=bool(config.node_id),
+        born_at=born_at(data_dir / "store") if data_dir else 0,
         hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
         autopilot=configured_autopilot(config),
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
@@ -445,24 +458,14 @@ def _make_server(
         # A development agent starts empty.
         serves_ui=config.ui_config.enabled and not config.dev_mode,
     )
-    server = Server(
-        settings,
-        machine,
-        driver,
-        network,
+
+
+def _server_plugins(config: AgentConfig, plugins: Plugins) -> ServerPlugins:
+    return ServerPlugins(
         sinks=plugins.change_sinks(),
         validators=plugins.kv_validators(),
-        show=show_record,
-        gate=_gate(config, machine),
-        limit=limits.admit,
-        recorder=metrics,
+        login_types=plugins.login_types() if config.acl.enabled else (),
     )
-    if server.gate is not None:
-        from registry.server.login.logins import Logins
-
-        server.logins = Logins(server, plugins.login_types())
-        _add_acl_duties(server, server.gate, config, data_dir)
-    return server
 
 
 class _LogEngines:
@@ -486,38 +489,19 @@ class _LogEngines:
             log_mismatch(self._plugins, self._configured or "raft", self._in_use or "raft")
 
 
-def _add_acl_duties(server: Server, gate: Gate, config: AgentConfig, data_dir: Path | None) -> None:
-    from registry.server.acl.duties import AclDuties
-    from registry.server.acl.secondary import SecondaryAcl
-    from registry.server.acl.settings import AclSettings
-
+def _acl_settings(config: AgentConfig, data_dir: Path | None) -> AclSettings:
     acl = config.acl
     ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns) / SECOND
-    settings = AclSettings(
+    return AclSettings(
         primary=config.primary_datacenter,
+        default_policy=acl.default_policy,
+        key_list_policy=acl.enable_key_list_policy,
         master_secret=acl.tokens.initial_management,
         data_dir=data_dir,
         replicates_tokens=acl.enable_token_replication,
         down_policy=acl.down_policy,
         ttl_s=ttl_s,
         ttl_with_roles_s=min(ttl_s, acl.role_ttl_ns / SECOND),
-    )
-    if config.primary_datacenter != config.datacenter:
-        server.secondary = SecondaryAcl(server, gate, settings)
-    server.duties.acl = AclDuties(server, gate, settings)
-
-
-def _gate(config: AgentConfig, machine: StateMachine) -> Gate | None:
-    acl = config.acl
-    if not acl.enabled:
-        return None
-    from registry.server.access.gate import Gate  # late: keeps the start short
-
-    return Gate(
-        machine,
-        datacenter=config.datacenter,
-        default_policy=acl.default_policy,
-        key_list_policy=acl.enable_key_list_policy,
     )
 
 

@@ -9,9 +9,5 @@ configuration follow the gossip members (`members`, `reconcile`), autopilot prom
 servers (`autopilot`), sessions expire (`expiry`), and old tombstones are deleted.
 
 A server without a cluster joins or creates one (`bootstrap`). An operator can recover a cluster
-that lost its quorum for good (`recovery`). Start at `server.Server`.
+that lost its quorum for good (`recovery`). Start at `build.build_server`.
 """
-
-from registry.server.server import Server, ServerSettings
-
-__all__ = ["Server", "ServerSettings"]

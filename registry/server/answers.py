@@ -182,11 +182,11 @@ async def acl_replication(server: Server, call: calls.AclReplicationCall) -> Acl
 
 
 async def fire(server: Server, call: calls.FireCall) -> None:
-    server.on_fire(call.name, call.payload)
+    server.pool.fire(call.name, call.payload)
 
 
 async def change_keys(server: Server, call: calls.KeysCall) -> list[PoolKeys]:
-    return [] if server.on_keys is None else await server.on_keys(call)
+    return await server.pool.change_keys(call)
 
 
 async def cluster_health(server: Server, call: calls.HealthCall) -> calls.ClusterHealth:
@@ -205,7 +205,7 @@ async def issue_certificate(server: Server, call: calls.CertificateCall) -> call
 async def authority_certificate(server: Server, call: calls.AuthorityCall) -> str:
     if server.on_authority is None:
         raise Rejected(calls.NO_ISSUER)
-    return (await server.on_authority()).certificate
+    return await server.on_authority(call)
 
 
 #: The function that answers each type of call.

@@ -70,19 +70,16 @@ class DatacenterClients:
     node: str
     #: How long servers hold requests while they have no leader.
     hold_timeout_s: float
+    #: Returns None while this server is not in the WAN pool.
+    wan: Callable[[], WanPool | None]
     #: Called with the name of a counter to increment.
-    increment: Callable[[str], None] = lambda name: None
+    increment: Callable[[str], None]
     settings: RpcPoolSettings | None = None
 
     def __post_init__(self) -> None:
         self._member_name = f"{self.node}.{self.own}"
-        self._pool: WanPool | None = None
         self._paths: dict[str, _Path] = {}
         self._tasks: asyncio.TaskGroup | None = None
-
-    def attach(self, pool: WanPool) -> None:
-        """Use this WAN pool from now on."""
-        self._pool = pool
 
     async def run(self) -> None:
         """Keep the connections open until cancelled."""
@@ -105,15 +102,15 @@ class DatacenterClients:
 
     async def known(self) -> list[DatacenterServers]:
         """All datacenters with this one first, then the nearest first. Empty without a WAN pool."""
-        if self._pool is None:
+        if (pool := self.wan()) is None:
             return []
         found: dict[str, list[NodeCoordinate]] = {}
         for server in self._servers():
             node = server.name.removesuffix(f".{server.datacenter}")
-            coord = self._pool.coordinate(server.name) or Coordinate()
+            coord = pool.coordinate(server.name) or Coordinate()
             found.setdefault(server.datacenter, []).append(NodeCoordinate(node=node, coord=coord))
         shown = [DatacenterServers(name, tuple(nodes)) for name, nodes in sorted(found.items())]
-        here = self._pool.coordinate(self._member_name)
+        here = pool.coordinate(self._member_name)
         return nearest_first(shown, self.own, here or Coordinate())
 
     async def relay(self, call: RelayCall) -> bytes:
@@ -149,7 +146,7 @@ class DatacenterClients:
         raise Unavailable("; ".join(reasons))
 
     def _servers(self) -> list[ServerMember]:
-        found = () if self._pool is None else map(server_of, self._pool.members())
+        found = () if (pool := self.wan()) is None else map(server_of, pool.members())
         return [server for server in found if server is not None and not server.status.is_gone]
 
     def _servers_of(self, datacenter: str) -> list[ServerMember]:

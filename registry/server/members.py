@@ -44,19 +44,6 @@ class MemberPool(Protocol):
         ...
 
 
-class LonePool:
-    """A pool with this server as its only member."""
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
-
-    def members(self) -> Sequence[Member]:
-        return (self._member,)
-
-    async def force_leave(self, name: str) -> None:
-        """Does nothing: the only member is this server, which cannot have failed."""
-
-
 def server_of(member: Member) -> ServerMember | None:
     """The server that `member` is, or None if it is a client or its tags are unreadable."""
     tags = read_server(member.tags)

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from registry.errors import NotLeader, RegistryError, SecretUnavailable, TokenNotFound
-from registry.hooks import ChangeSink, KvValidator
 from registry.membership.addresses import format_address
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
@@ -28,15 +27,13 @@ from registry.server.access.calls import answer_checked
 from registry.server.access.mixed import OtherGates
 from registry.server.access.writes import propose_checked
 from registry.server.answers import ANSWERS
-from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.bootstrap import Bootstrap
-from registry.server.change_feed import ChangeFeed, RowView
-from registry.server.datacenters import DatacenterClients, WanPool
+from registry.server.change_feed import ChangeFeed
+from registry.server.datacenters import DatacenterClients
+from registry.server.host import Host, ServerPlugins
 from registry.server.large_nodes import propose_in_groups
 from registry.server.leader import SESSION_COMMANDS, LeaderDuties
 from registry.server.members import (
-    LonePool,
-    MemberPool,
     ServerMember,
     servers_of,
     validate_level,
@@ -44,14 +41,13 @@ from registry.server.members import (
 from registry.server.operations import TIMERS
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
-from registry.server.reconcile import LocalServerFacts
 from registry.server.restores import RESTORE_COMMANDS, prepare_restore
 from registry.server.rpc.calls import (
+    AuthorityCall,
     Call,
     CertificateCall,
     CommandCall,
     IssuedCertificate,
-    KeysCall,
     LeaderCall,
     PeersCall,
     QueryCall,
@@ -60,11 +56,11 @@ from registry.server.rpc.calls import (
 from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.rpc.network import ServerNetwork
+from registry.server.settings import ServerSettings
 from registry.server.validation import plugin_refusal
 from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import AclCommand, acl_index
-from registry.state.authority import AgentAuthority
 from registry.state.base import (
     LATER_FIELDS_LEVEL,
     WOULD_SUCCEED,
@@ -85,13 +81,10 @@ from registry.state.limits import (
     validate_size_without_values,
 )
 from registry.state.machine import StateMachine, encode_command
-from registry.state.operator import AutopilotSettings
 from registry.state.recent import LEADERSHIP, ChangedAfter
 from registry.state.txn import Txn, TxnOutcome, carries_secret
 from registry.tasks import task_group
-from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
-from registry.values.recorder import NullRecorder, Recorder
 
 if TYPE_CHECKING:
     from registry.server.access.gate import Gate
@@ -115,27 +108,6 @@ REMOVAL_LIMIT_S = 5.0
 _PREPARED_COMMANDS: Final = frozenset({*RESTORE_COMMANDS, Register, Deregister})
 
 
-#: Receives a request, its consistency mode and whether this server leads. Raises `RateLimited`.
-RequestLimit = Callable[[object, str, bool], None]
-
-
-class ServerSettings(msgspec.Struct, frozen=True):
-    """The settings of a server, apart from its store. Times in seconds."""
-
-    facts: LocalServerFacts
-    hold_timeout_s: float = 7.0
-    #: Used until an operator sets other values for the whole cluster.
-    autopilot: AutopilotSettings = DEFAULT_SETTINGS
-    #: How many servers create a new cluster together; 0: wait until a cluster adds this server.
-    bootstrap_expect: int = 0
-    #: Whether this server creates a new cluster alone.
-    bootstrap: bool = False
-    #: The log engine of a cluster that this server creates with others; "": Raft.
-    first_engine: str = ""
-    #: Whether to summarize the services at the start, so that the first page need not wait for it.
-    serves_ui: bool = False
-
-
 class Server:
     """Implements `registry.agent.facade.Backend`. `run` owns all tasks of the server."""
 
@@ -145,17 +117,12 @@ class Server:
         machine: StateMachine,
         driver: ClusterConsensus,
         network: ServerNetwork,
-        *,
-        sinks: Sequence[ChangeSink] = (),
-        validators: Sequence[KvValidator] = (),
-        show: RowView = msgspec.to_builtins,
-        gate: Gate | None = None,
-        recorder: Recorder | None = None,
-        limit: RequestLimit = lambda request, consistency, is_leader: None,
+        host: Host,
+        gate: Gate | None,
     ) -> None:
         """`network` is the network whose transport `driver` uses."""
-        self._limit = limit
-        self.recorder = recorder = recorder or NullRecorder()
+        self._limit = host.limit
+        self.recorder = recorder = host.recorder
         self.settings = settings
         self.machine = machine
         self.driver = driver
@@ -171,13 +138,13 @@ class Server:
         self.is_leaving = False
         self.reads = Reads(machine, driver, hold_timeout_s=settings.hold_timeout_s, access=gate)
         #: Delivers changes to the plugins that subscribe to them.
-        self.feed = ChangeFeed(machine, self.propose, sinks, show)
-        self.validators = tuple(validators)
+        self.feed = ChangeFeed(machine, self.propose, host.plugins.sinks, host.show_record)
+        self.validators = tuple(host.plugins.validators)
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is kept until one of them changes.
         self._level_found: tuple[int, Configuration] | None = None
         self._servers: list[ServerMember] | None = None
-        self.pool: MemberPool = LonePool(settings.facts.as_member())
+        self.pool = host.gossip
         self.duties = LeaderDuties(self)
         self.bootstrap = Bootstrap(
             expect=settings.bootstrap_expect,
@@ -204,27 +171,19 @@ class Server:
             facts.datacenter,
             facts.node_name,
             hold_s,
+            host.gossip.wan,
             recorder.count,
             network.settings.pool,
         )
         self._timers = {kind: recorder.timer(name).add for kind, name in TIMERS.items()}
-        #: Called with the cause when consensus or the store has failed: the process must end.
-        self.on_failure: Callable[[Exception], None] = lambda cause: None
+        self.on_failure = host.on_failure
         #: Called for each read.
         self.count_query = recorder.counter("rpc.query").add
-        #: Called with name and payload of a user event that another datacenter has sent here.
-        self.on_fire: Callable[[str, bytes], None] = lambda name, payload: None
-        #: Called to perform a key operation in all gossip pools of this server.
-        self.on_keys: Callable[[KeysCall], Awaitable[list[PoolKeys]]] | None = None
         #: Called to issue a certificate; None if this server issues none.
-        self.on_authority: Callable[[], Awaitable[AgentAuthority]] | None = None
+        self.on_authority: Callable[[AuthorityCall], Awaitable[str]] | None = None
         self.on_certificate: Callable[[CertificateCall], Awaitable[IssuedCertificate]] | None = None
-        #: Called when this server becomes the leader.
-        self.on_elected: Callable[[], None] = lambda: None
-        #: Called with the name of a node when an order for its agent was written.
-        self.on_order: Callable[[str], None] = lambda node: None
         driver.role_changes.subscribe(self._role_changed)
-        self.reads.on_failure = lambda cause: self.on_failure(cause)
+        self.reads.on_failure = host.on_failure
         driver.failures.subscribe(self.reads.on_failure)
         network.transport.attach(driver)
         network.rpc.serve(ServerCalls(self).handlers())
@@ -244,22 +203,12 @@ class Server:
             if self.secondary is not None:
                 group.create_task(self.secondary.grants.run())
 
-    def use_plugins(
-        self, *, sinks: Sequence[ChangeSink], validators: Sequence[KvValidator]
-    ) -> None:
-        """Use these change sinks and write validators from now on."""
-        self.feed.replace(sinks)
-        self.validators = tuple(validators)
-
-    def attach(self, pool: MemberPool, wan: WanPool | None = None) -> None:
-        """Follow these gossip pools from now on. Before, the pool contains only this server."""
-        for member in pool.members():
-            self._note_member(member)
-        self.pool = pool
-        self.duties.reconciler.request_pass()
-        self._members_changed()
-        if wan is not None:
-            self.datacenters.attach(wan)
+    def use_plugins(self, plugins: ServerPlugins) -> None:
+        """Use these contributions from now on."""
+        self.feed.replace(plugins.sinks)
+        self.validators = tuple(plugins.validators)
+        if self.logins is not None:
+            self.logins.types = plugins.login_types
 
     def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""
@@ -312,7 +261,7 @@ class Server:
         self.forwarding.leader_changed()
         self.machine.topics.publish(frozenset({LEADERSHIP}))
         if change.role is RaftRole.LEADER:
-            self.on_elected()
+            self.pool.announce_leader()
 
     def admit(self, request: object, consistency: str = "") -> None:
         """Count a command, query or call that arrives from outside. Raises `RateLimited`."""
@@ -388,7 +337,7 @@ class Server:
         if (timer := self._timers.get(kind)) is not None:
             timer((time.perf_counter() - began_s) * 1000)
         if type(command) is GiveOrder:
-            self.on_order(command.node)
+            self.pool.announce_order(command.node)
         return result
 
     def _validate_large(self, command: Command, size: int) -> None:

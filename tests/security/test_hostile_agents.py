@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from registry.errors import NoPath, RemoteProtocolError
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.server.acl import secondary
-from registry.server.members import LonePool
 from registry.server.server import Server
 from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import BootstrapAcl
@@ -99,7 +98,9 @@ async def test_forged_gossip_cannot_prevent_a_revocation(servers: list[Any]) -> 
         stolen, server = await agent.issue('operator = "read"'), servers[0]
         (real,) = server.pool.members()
         tags = {name: value for name, value in real.tags.items() if name != "ft_commands"}
-        server.attach(LonePool(replace(real, tags=tags)))
+        forged = replace(real, tags=tags)
+        server.pool.members = lambda: [forged]
+        server.member_changed(forged)
         assert server.server_members()[0].feature_level == 1
         await agent.ok(f"DELETE acl/token/{stolen.accessor}")
 

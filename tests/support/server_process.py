@@ -14,14 +14,10 @@ import uvloop
 from registry.raft.messages import Configuration
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.server.reconcile import LocalServerFacts
-from registry.server.rpc.network import NetworkSettings, ServerNetwork
-from registry.server.server import Server, ServerSettings
-from registry.state.machine import StateMachine
+from registry.server.server import Server
 from registry.storage.rocks import RocksStore
-from registry.values.recorder import NullRecorder
+from support.hosts import server_without_agent, settings_of
 
 
 def main() -> None:
@@ -38,39 +34,13 @@ def main() -> None:
 
 
 def _make(server_id: str, peers: list[RaftServer], data: Path, election_timeout_ms: int) -> Server:
-    host, _, port = next(peer.address for peer in peers if peer.id == server_id).rpartition(":")
+    address = next(peer.address for peer in peers if peer.id == server_id)
     store = RocksStore.open(data / "store")
     if not holds_raft_state(store):
         bootstrap(store, Configuration(tuple(peers)), ServerIdentity(server_id, ""))
-    machine = StateMachine(store)
-    network = ServerNetwork(
-        NetworkSettings(
-            datacenter="dc1",
-            node_name=server_id,
-            server_id=server_id,
-            bind_host=host,
-            port=int(port),
-            advertise_host=host,
-        ),
-        NullRecorder(),
-    )
-    driver = RaftDriver(
-        server_id=server_id,
-        store=store,
-        machine=machine,
-        transport=network.transport,
-        settings=RaftSettings(election_timeout_ms=election_timeout_ms),
-        snapshot_directory=data / "snapshots",
-    )
-    network.bind()
-    facts = LocalServerFacts(
-        node_id=server_id,
-        node_name=server_id,
-        address=host,
-        datacenter="dc1",
-        server_port=int(port),
-    )
-    return Server(ServerSettings(facts), machine, driver, network)
+    raft, snapshots = RaftSettings(election_timeout_ms=election_timeout_ms), data / "snapshots"
+    settings = settings_of(server_id, server_id, address, raft=raft, snapshot_directory=snapshots)
+    return server_without_agent(settings, store)
 
 
 async def _run(server: Server) -> None:

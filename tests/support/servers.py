@@ -18,21 +18,17 @@ from registry.hooks import ExternalLog
 from registry.raft.messages import Configuration, Segment
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
+from registry.server.host import RequestLimit
 from registry.server.members import ServerMember, lone_server, servers_of
-from registry.server.reconcile import LocalServerFacts
-from registry.server.rpc.network import NetworkSettings, ServerNetwork
-from registry.server.server import RequestLimit, Server, ServerSettings
 from registry.state.catalog.queries import ListNodes
-from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
-from registry.values.recorder import NullRecorder
 from support.engines import RunningEngine
+from support.hosts import QUICK_POOL, server_without_agent, settings_of
 
 DATACENTER = "dc1"
 
@@ -53,22 +49,19 @@ async def until(condition: Callable[[], bool], what: str = "", *, seconds: float
         raise AssertionError(f"not within {seconds:g} s: {what or condition}") from None
 
 
-class _Server(Server):
-    """A server without a gossip pool that still knows the versions of the other servers."""
-
-    def server_members(self) -> list[ServerMember]:
-        members = (
-            lone_server(
-                name=server.id,
-                node_id=server.id,
-                address="127.0.0.1",
-                port=8301,
-                rpc_port=int(server.address.rpartition(":")[2]),
-                datacenter=DATACENTER,
-            )
-            for server in self.driver.configuration.servers
+def _configured_servers(configuration: Configuration) -> list[ServerMember]:
+    members = (
+        lone_server(
+            name=server.id,
+            node_id=server.id,
+            address="127.0.0.1",
+            port=8301,
+            rpc_port=int(server.address.rpartition(":")[2]),
+            datacenter=DATACENTER,
         )
-        return servers_of(members, DATACENTER)
+        for server in configuration.servers
+    )
+    return servers_of(members, DATACENTER)
 
 
 class LocalServer:
@@ -98,48 +91,26 @@ class LocalServer:
 
     def prepare(self, me: RaftServer) -> None:
         """Create all parts of the server on its store, and bind its port."""
-        number, store = self.number, self.store
-        host, _, port = me.address.rpartition(":")
-        self.id, self.name, self.address = me.id, f"s{number + 1}", me.address
-        machine = StateMachine(store)
-        self.network = ServerNetwork(
-            NetworkSettings(
-                datacenter=DATACENTER,
-                node_name=self.name,
-                server_id=me.id,
-                bind_host=host,
-                port=int(port),
-                advertise_host=host,
-                pool=RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4),
-            ),
-            NullRecorder(),
-        )
-        self.driver = RaftDriver(
-            server_id=me.id,
-            store=store,
-            machine=machine,
-            transport=self.network.transport,
-            settings=self._raft,
-            rng=random.Random(number),
+        self.id, self.name, self.address = me.id, f"s{self.number + 1}", me.address
+        settings = settings_of(
+            self.name,
+            me.id,
+            me.address,
+            QUICK_POOL,
+            raft=self._raft,
             born_at=self.born_at,
-            open_log=self._open_log,
+            hold_timeout_s=self._hold_timeout_s,
         )
-        self.network.bind()
-        facts = LocalServerFacts(
-            node_id=me.id,
-            node_name=self.name,
-            address=host,
-            datacenter=DATACENTER,
-            server_port=int(port),
-        )
-        settings = ServerSettings(facts, hold_timeout_s=self._hold_timeout_s)
-        self.server = _Server(
+        self.server = server = server_without_agent(
             settings,
-            machine,
-            self.driver,
-            self.network,
+            self.store,
+            random.Random(self.number),
+            open_log=self._open_log,
             limit=lambda *request: self.limit(*request),
         )
+        self.network, self.driver = server.network, server.driver
+        # There is no gossip, but the server still knows the versions of the others.
+        vars(server)["server_members"] = lambda: _configured_servers(server.driver.configuration)
 
     async def _open_log(self, engine: str, name: str) -> ExternalLog:
         return self.engines[engine].open(name)

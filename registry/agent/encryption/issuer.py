@@ -14,10 +14,11 @@ from registry.certificates import new_authority, new_certificate, new_key
 from registry.config.tls import accepting_context
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected, Unavailable
-from registry.server.rpc.calls import WITH_TOKEN, CertificateCall, IssuedCertificate
-from registry.server.server import Server
+from registry.server.host import CallTable, ReplicatedState
+from registry.server.rpc.calls import AuthorityCall, CertificateCall, IssuedCertificate
 from registry.state.authority import AgentAuthority, CreateAuthority, stored_authority
 from registry.state.base import ReadOptions
+from registry.storage.store import Reader
 from registry.values.certificate_names import client_name_error
 
 logger = logging.getLogger("registry.agent")
@@ -30,23 +31,24 @@ NAMES_MAX = 64
 
 
 class CertificateIssuer:
-    """Attaches itself to the server when it is created."""
+    """Answers the calls for certificates, and provides the TLS context that accepts them."""
 
-    def __init__(self, server: Server, config: AgentConfig) -> None:
-        self._server = server
+    def __init__(self, reader: Reader, config: AgentConfig) -> None:
+        self._reader = reader
         self.configure(config)
-        server.on_certificate, server.on_authority = self._issue, self._authority
-        server.network.rpc.applicant_methods = {CertificateCall.method, WITH_TOKEN}
-        server.network.rpc.security.accepting_issued = self._context
+
+    def calls(self) -> CallTable:
+        return {CertificateCall: self._issue, AuthorityCall: _authority_certificate}
 
     def configure(self, config: AgentConfig) -> None:
         """Use the server's current certificate files for new connections."""
         self._config = config
         self._contexts: dict[str, ssl.SSLContext] = {}
 
-    def _context(self) -> ssl.SSLContext | None:
+    def context(self) -> ssl.SSLContext | None:
+        """The context for callers with an issued certificate; None before the first one."""
         # Read each time, because a restored snapshot may bring another authority.
-        if (authority := stored_authority(self._server.machine.reader)) is None:
+        if (authority := stored_authority(self._reader)) is None:
             return None
         trusted = authority.certificate
         if trusted not in self._contexts:
@@ -60,9 +62,9 @@ class CertificateIssuer:
             self._contexts = {trusted: context}
         return self._contexts[trusted]
 
-    async def _issue(self, call: CertificateCall) -> IssuedCertificate:
+    async def _issue(self, state: ReplicatedState, call: CertificateCall) -> IssuedCertificate:
         self._validate(call)
-        authority = await self._authority()
+        authority = await _authority(state)
         certificate = new_certificate(
             authority.certificate,
             authority.key,
@@ -82,15 +84,19 @@ class CertificateIssuer:
             if error := client_name_error(name, self._config.domain):
                 raise Rejected(error)
 
-    async def _authority(self) -> AgentAuthority:
-        """Return the authority, which the first request creates. Raises `NotLeader`."""
-        server = self._server
-        await server.reads.admit(ReadOptions())
-        if stored_authority(server.machine.reader) is None:
-            key = new_key()
-            certificate = new_authority(key, "Registry Auto Encrypt CA", AUTHORITY_LIFETIME)
-            new = AgentAuthority(certificate=certificate, key=key)
-            await server.propose(CreateAuthority(authority=new))
-        if (authority := stored_authority(server.machine.reader)) is None:
-            raise Unavailable("the certificate authority could not be stored; retry later")
-        return authority
+
+async def _authority_certificate(state: ReplicatedState, call: AuthorityCall) -> str:
+    return (await _authority(state)).certificate
+
+
+async def _authority(state: ReplicatedState) -> AgentAuthority:
+    """Return the authority, which the first request creates. Raises `NotLeader`."""
+    await state.admit(ReadOptions())
+    if stored_authority(state.machine.reader) is None:
+        key = new_key()
+        certificate = new_authority(key, "Registry Auto Encrypt CA", AUTHORITY_LIFETIME)
+        new = AgentAuthority(certificate=certificate, key=key)
+        await state.propose(CreateAuthority(authority=new))
+    if (authority := stored_authority(state.machine.reader)) is None:
+        raise Unavailable("the certificate authority could not be stored; retry later")
+    return authority

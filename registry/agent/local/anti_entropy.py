@@ -106,6 +106,7 @@ class AntiEntropy:
         cluster_size: Callable[[], int] = lambda: 1,
         orders: Orders | None = None,
         announce: Callable[[bool], None] = lambda is_outdated: None,
+        has_caught_up: asyncio.Event | None = None,
     ) -> None:
         self._local = local
         self._backend = backend
@@ -126,7 +127,7 @@ class AntiEntropy:
         self._after_denial_s = AFTER_DENIAL_S
         self._announce, self._is_outdated = announce, False
         #: Set once the catalog has no healthy state that this agent lost at its start.
-        self.has_caught_up = asyncio.Event()
+        self.has_caught_up = has_caught_up or asyncio.Event()
         local.flush = self.flush
 
     def begin(self) -> None:

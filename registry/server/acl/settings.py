@@ -9,6 +9,8 @@ from pathlib import Path
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AclSettings:
     primary: str  # the name of the primary datacenter
+    default_policy: str = "allow"
+    key_list_policy: bool = False
     master_secret: str = field(default="", repr=False)
     data_dir: Path | None = None
     replicates_tokens: bool = False

@@ -54,8 +54,7 @@ def all_of(cluster: LocalCluster) -> list[Member]:
 
 @asynccontextmanager
 async def ways(*members: Member) -> AsyncIterator[DatacenterClients]:
-    made = DatacenterClients(HERE, "s0", hold_timeout_s=1.0)
-    made.attach(Wan(*members))
+    made = DatacenterClients(HERE, "s0", 1.0, lambda: Wan(*members), lambda name: None)
     async with running(made):
         yield made
 
@@ -124,7 +123,8 @@ async def test_calls_are_not_relayed_twice() -> None:
 
 
 async def test_known_datacenters_have_their_servers_and_coordinates() -> None:
-    datacenters = DatacenterClients(HERE, "s0", hold_timeout_s=1.0)
+    wan = None
+    datacenters = DatacenterClients(HERE, "s0", 1.0, lambda: wan, lambda name: None)
     assert await datacenters.known() == []
     members = (
         wan_member("s0", HERE),
@@ -132,7 +132,7 @@ async def test_known_datacenters_have_their_servers_and_coordinates() -> None:
         wan_member("s2", "dc2"),
         wan_member("s3", "dc3", MemberStatus.LEFT),
     )
-    datacenters.attach(Wan(*members, places={"s0.dc0": 0.0, "s1.dc1": 0.5, "s2.dc2": 0.25}))
+    wan = Wan(*members, places={"s0.dc0": 0.0, "s1.dc1": 0.5, "s2.dc2": 0.25})
     known = await datacenters.known()
     assert [(each.name, [server.node for server in each.servers]) for each in known] == [
         (HERE, ["s0"]),

@@ -17,27 +17,23 @@ import pytest
 from registry.hooks import ExternalLog
 from registry.raft.messages import VotingRole
 from registry.raft.ready import RaftRole
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.rpc.pool import RpcPoolSettings
 from registry.server import autopilot
 from registry.server.autopilot import DEFAULT_SETTINGS
-from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc import calls
-from registry.server.rpc.network import NetworkSettings, ServerNetwork
-from registry.server.server import Server, ServerSettings
+from registry.server.rpc.network import ServerNetwork
+from registry.server.server import Server
 from registry.state.base import FEATURE_LEVEL, ReadOptions
 from registry.state.catalog.queries import ListNodes
 from registry.state.kv import KvGet, KvSet
 from registry.state.level import RaiseLevel
-from registry.state.machine import StateMachine
 from registry.storage.format import FORMAT_KEY
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from registry.values.members import Member, MemberStatus
-from registry.values.recorder import NullRecorder
-from support.pool import DATACENTER, FakePool, server_id, server_member
+from support.hosts import QUICK_POOL, attach, server_without_agent, settings_of
+from support.pool import FakePool, server_id, server_member
 from support.servers import until
 
 SETTINGS = msgspec.structs.replace(DEFAULT_SETTINGS, server_stabilization_time_ns=1)
@@ -86,43 +82,23 @@ class Machine:
         self.name, self.id, self.address = name, node_id or server_id(name), f"127.0.0.1:{port}"
         tags |= {"id": self.id} | ({"expect": str(expect)} if expect else {})
         self.member = server_member(name, address="127.0.0.1", port=port, tags=tags)
-        network = ServerNetwork(
-            NetworkSettings(
-                datacenter=DATACENTER,
-                node_name=name,
-                server_id=self.id,
-                bind_host="127.0.0.1",
-                port=port,
-                advertise_host="127.0.0.1",
-                pool=RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4),
-            ),
-            NullRecorder(),
-        )
-        network.bind()
-        store = self.store = store or MemoryStore()
-        machine = StateMachine(store)
-        self.driver = RaftDriver(
-            server_id=self.id,
-            store=store,
-            machine=machine,
-            transport=network.transport,
-            settings=RaftSettings(election_timeout_ms=400),
-            rng=random.Random(name),
+        self.store = store or MemoryStore()
+        settings = settings_of(
+            name,
+            self.id,
+            self.address,
+            QUICK_POOL,
+            raft=RaftSettings(election_timeout_ms=400),
             reuses_id=reuses_id,
-            open_log=pool.open_log,
+            autopilot=SETTINGS,
+            bootstrap_expect=expect,
+            first_engine=engine,
         )
-        facts = LocalServerFacts(
-            node_id=self.id,
-            node_name=name,
-            address="127.0.0.1",
-            datacenter=DATACENTER,
-            server_port=port,
+        self.server = server_without_agent(
+            settings, self.store, random.Random(name), open_log=pool.open_log
         )
-        settings = ServerSettings(
-            facts, autopilot=SETTINGS, bootstrap_expect=expect, first_engine=engine
-        )
-        self.server = Server(settings, machine, self.driver, network)
-        self.server.attach(pool)
+        self.driver = self.server.driver
+        attach(self.server, pool)
         pool.listeners.append(self.server)
 
     def roles(self) -> dict[str, VotingRole]:
@@ -301,10 +277,10 @@ async def test_a_server_with_its_own_cluster_does_not_harm_another(
     port = int(lost.address.rpartition(":")[2])
     alone = Machine(lost.name, port, SharedPool(), expect=1, node_id=server_id("new"))
     running = cluster.tasks[lost.name] = cluster.group.create_task(alone.server.run())
-    alone.server.attach(FakePool(alone.member))
+    attach(alone.server, FakePool(alone.member))
     await until(lambda: alone.driver.is_leader)
     # Now the servers find each other, and both leaders want to add the other servers.
-    alone.server.attach(cluster.pool)
+    attach(alone.server, cluster.pool)
     cluster.pool.listeners.append(alone.server)
     cluster.pool.tell(alone.member)
     await until(lambda: alone.id in leader.roles() and leader.id in alone.roles())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -13,12 +14,9 @@ from registry.errors import RegistryError, ServerTooOld, StorageError
 from registry.raft.messages import Configuration, VotingRole
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.server.reconcile import LocalServerFacts
 from registry.server.rpc.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
-from registry.server.rpc.network import NetworkSettings, ServerNetwork
-from registry.server.server import Server, ServerSettings
+from registry.server.server import Server
 from registry.state.base import Command, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
@@ -27,7 +25,7 @@ from registry.state.key_listings import KvKeys
 from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
 from registry.state.level import RaiseLevel, has_level
 from registry.state.locks import KvLock
-from registry.state.machine import StateMachine, encode_command
+from registry.state.machine import encode_command
 from registry.state.mesh.entries import DeleteConfigEntry
 from registry.state.operator import SetAutopilot
 from registry.state.prepared import CreateQuery, UpdateQuery
@@ -38,47 +36,27 @@ from registry.storage.store import Batch
 from registry.values.catalog import Check, CheckSpec, Locality, Service
 from registry.values.members import MemberStatus
 from registry.values.prepared_query import Failover, FailoverTarget, PreparedQuery, ServiceQuery
-from registry.values.recorder import NullRecorder
-from support.local_network import LocalNetwork
+from support.hosts import attach, server_without_agent, settings_of
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until
 
 ME = server_id("a")
 
 
-def make_server(store: MemoryStore, *, started_at: str = "10.0.0.1:8300") -> Server:
+def make_server(store: MemoryStore, *, started_at: str = "10.0.0.1:8300", **of_host: Any) -> Server:
     """The only server of a cluster that was created at the address `started_at`."""
     bootstrap(store, Configuration((RaftServer(ME, started_at),)), ServerIdentity(ME))
-    return server_on(store)
+    return server_on(store, **of_host)
 
 
-def server_on(store: MemoryStore) -> Server:
+def server_on(store: MemoryStore, **of_host: Any) -> Server:
     """A server that continues with the data in `store`."""
-    machine = StateMachine(store)
-    facts = LocalServerFacts(
-        node_id=ME, node_name="a", address="10.0.0.1", datacenter="dc1", server_port=8300
-    )
-    driver = RaftDriver(
-        server_id=ME,
-        store=store,
-        machine=machine,
-        transport=LocalNetwork().transport(ME),
-        settings=RaftSettings(election_timeout_ms=200),
-    )
-    network = ServerNetwork(
-        NetworkSettings(
-            datacenter="dc1",
-            node_name="a",
-            server_id=ME,
-            bind_host="127.0.0.1",
-            port=0,
-            advertise_host=facts.address,
-        ),
-        NullRecorder(),
-    )
-    network.bind()
-    server = Server(ServerSettings(facts), machine, driver, network)
-    server.duties.reconciler.change_error = lambda change: None  # the other servers do not exist
+    settings = settings_of("a", ME, "10.0.0.1:8300", raft=RaftSettings(election_timeout_ms=200))
+    network = dataclasses.replace(settings.network, bind_host="127.0.0.1", port=0)
+    server = server_without_agent(dataclasses.replace(settings, network=network), store, **of_host)
+    # The other servers do not exist.
+    server.network.transport.set_peers = server.network.transport.send = lambda _: None
+    server.duties.reconciler.change_error = lambda change: None
     return server
 
 
@@ -114,7 +92,7 @@ async def test_a_single_server_registers_itself() -> None:
 async def test_a_leader_follows_the_attached_gossip_pool() -> None:
     async with one_server() as server:
         pool = FakePool(server_member("a"), client_member("c"))
-        server.attach(pool)
+        attach(server, pool)
         await until(lambda: status(server, "c") == "passing")
         server.member_changed(pool.put(client_member("c", MemberStatus.FAILED)))
         await until(lambda: status(server, "c") == "critical")
@@ -210,7 +188,7 @@ async def test_a_restored_catalog_is_reconciled() -> None:
         raw = b"".join(dump.chunks)
         dump.close()
         pool = FakePool(server_member("a"), client_member("c"))
-        server.attach(pool)
+        attach(server, pool)
         await until(lambda: status(server, "c") == "passing")
         server.machine.restore([raw])
         assert status(server, "c") == "none"
@@ -271,9 +249,8 @@ async def test_a_server_stops_if_its_disk_fails_around_its_election(writes_left:
             super().write(batch)
 
     store = FailingStore()
-    server = make_server(store)
     causes: list[Exception] = []
-    server.on_failure = causes.append
+    server = make_server(store, on_failure=causes.append)
     store.writes_left = writes_left
 
     async def write_on() -> None:
@@ -319,7 +296,7 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
 ) -> None:
     async with one_server() as server:
         pool = FakePool(server_member("a"))
-        server.attach(pool)
+        attach(server, pool)
         monkeypatch.setattr(KvSet, "level", 2)
         assert await server.write(KvSet(key=b"k"))
         server.member_changed(pool.put(server_member("a", ft_commands="1")))
@@ -345,7 +322,7 @@ _TARGETS = PreparedQuery(service=ServiceQuery(failover=Failover(targets=(Failove
 )
 async def test_a_leader_refuses_fields_that_other_servers_would_drop(command: Command) -> None:
     async with one_server() as server:
-        server.attach(FakePool(server_member("a", ft_commands="6")))
+        attach(server, FakePool(server_member("a", ft_commands="6")))
         with pytest.raises(ServerTooOld):
             await server.write(command)
         assert await server.write(Register(node="n", address="10.0.0.1")) is True
@@ -354,6 +331,6 @@ async def test_a_leader_refuses_fields_that_other_servers_would_drop(command: Co
 async def test_the_level_of_the_state_stays_below_that_of_an_old_server() -> None:
     """The level changes what commands do, so the old server would reach another state."""
     async with one_server() as server:
-        server.attach(FakePool(server_member("a", ft_commands="2")))
+        attach(server, FakePool(server_member("a", ft_commands="2")))
         with pytest.raises(ServerTooOld):
             await server.write(RaiseLevel(to=3))

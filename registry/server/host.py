@@ -1,0 +1,93 @@
+"""What a server needs of the agent that runs it, and what the agent can add to it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from registry.hooks import ChangeSink, ExternalLog, KvValidator, LoginType
+from registry.raft.messages import Configuration
+from registry.server.access.observer import RightsObserver
+from registry.server.change_feed import RowView
+from registry.server.datacenters import WanPool
+from registry.server.members import MemberPool
+from registry.server.rpc.calls import Call, KeysCall
+from registry.state.base import Command, ReadOptions
+from registry.state.machine import StateMachine
+from registry.values.gossip_keys import PoolKeys
+from registry.values.recorder import Recorder
+
+#: Receives a request, its consistency mode and whether this server leads. Raises `RateLimited`.
+RequestLimit = Callable[[object, str, bool], None]
+
+
+class Gossip(MemberPool, Protocol):
+    """The gossip pools of a server. Report changes of members to `Server.member_changed`."""
+
+    def wan(self) -> WanPool | None:
+        """The pool of the servers of all datacenters; None while this server is not in it."""
+
+    def fire(self, name: str, payload: bytes) -> None:
+        """Send a user event of another datacenter to the agents of this one."""
+
+    def announce_leader(self) -> None:
+        """Tell all agents that this server has become the leader."""
+
+    def announce_order(self, node: str) -> None:
+        """Tell the agent of a node that the state has an order for it."""
+
+    async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
+        """Perform a key operation in all pools of this server."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerPlugins:
+    """What plugins contribute to a server. A reload replaces it: `Server.use_plugins`."""
+
+    sinks: Sequence[ChangeSink] = ()
+    validators: Sequence[KvValidator] = ()
+    login_types: Sequence[LoginType] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Host:
+    """The agent as its server sees it."""
+
+    gossip: Gossip
+    plugins: ServerPlugins
+    recorder: Recorder
+    limit: RequestLimit
+    #: Converts a record to the form in which change sinks receive it.
+    show_record: RowView
+    #: Opens a log by the name of its engine and its own name.
+    open_log: Callable[[str, str], Awaitable[ExternalLog]]
+    #: Called with each new Raft configuration.
+    on_configuration: Callable[[Configuration], None]
+    #: Called with the cause when consensus or the store has failed: the process must end.
+    on_failure: Callable[[Exception], None]
+    #: Not set while the catalog has states of this node's checks from before a reboot.
+    has_own_checks: asyncio.Event
+    #: Returns the current token for replication from the primary datacenter.
+    replication_token: Callable[[], str]
+    #: None unless this agent records the use of rights.
+    observer: RightsObserver | None
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicatedState:
+    """The state of one server, for call handlers and leader tasks. No token is checked."""
+
+    machine: StateMachine
+    #: Waits until `machine` may answer a read with these options. Raises `NotLeader`, `NoLeader`.
+    admit: Callable[[ReadOptions], Awaitable[object]]
+    #: Returns the result of a command once it is applied. Raises `NotLeader`.
+    propose: Callable[[Command], Coroutine[Any, Any, Any]]
+
+
+#: The function that answers each type of call, after the caller's token was checked.
+CallTable = Mapping[type[Call[Any]], Callable[[ReplicatedState, Any], Awaitable[Any]]]
+
+#: Started each time that the server becomes the leader, and cancelled when its leadership ends.
+LeaderTask = Callable[[ReplicatedState], Coroutine[Any, Any, None]]

@@ -1,0 +1,40 @@
+"""The settings of a server."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from registry.raft.shell.settings import RaftSettings
+from registry.server.acl.settings import AclSettings
+from registry.server.autopilot import DEFAULT_SETTINGS
+from registry.server.reconcile import LocalServerFacts
+from registry.server.rpc.network import NetworkSettings
+from registry.state.operator import AutopilotSettings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerSettings:
+    """The settings of a server, apart from its store. Times in seconds."""
+
+    facts: LocalServerFacts
+    network: NetworkSettings
+    raft: RaftSettings = field(default_factory=RaftSettings)
+    #: None while access control is off.
+    acl: AclSettings | None = None
+    #: Where snapshots for peers are written; None: they stay in memory.
+    snapshot_directory: Path | None = None
+    #: These two decide whether the server starts silent; see `registry.raft.shell.startup`.
+    reuses_id: bool = False
+    born_at: int = 0
+    hold_timeout_s: float = 7.0
+    #: Used until an operator sets other values for the whole cluster.
+    autopilot: AutopilotSettings = DEFAULT_SETTINGS
+    #: How many servers create a new cluster together; 0: wait until a cluster adds this server.
+    bootstrap_expect: int = 0
+    #: Whether this server creates a new cluster alone.
+    bootstrap: bool = False
+    #: The log engine of a cluster that this server creates with others; "": Raft.
+    first_engine: str = ""
+    #: Whether to summarize the services at the start, so that the first page need not wait for it.
+    serves_ui: bool = False
