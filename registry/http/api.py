@@ -7,16 +7,15 @@ as JSON. It does not depend on a web server. Each family of endpoints is a modul
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache, wraps
+from functools import wraps
 from typing import (
-    TYPE_CHECKING,
     Any,
     Generic,
     NamedTuple,
+    Protocol,
     TypeVar,
     get_args,
     get_origin,
@@ -27,6 +26,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from registry.acl.filtering import Filtered, FilteringRights, is_anonymous
+from registry.acl.rights import Rights
 from registry.agent.access.revocation import while_rights_last
 from registry.agent.facade import AgentFacade
 from registry.hooks import Identity
@@ -42,14 +42,10 @@ from registry.http.operations import (
     indexed,
 )
 from registry.http.operations import HttpError as HttpError
+from registry.http.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
 from registry.server.reading.shared_reads import SharedReads
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.values import limits
-
-if TYPE_CHECKING:
-    from registry.http.caching import CachedReads
-    from registry.http.kept.answers import KeptAnswers
 
 T = TypeVar("T")
 
@@ -68,91 +64,26 @@ FILTER_HEADERS: Mapping[Filtered, tuple[tuple[str, str], ...]] = {
 encode_json = msgspec.json.Encoder().encode
 
 
-class Parameters:
-    """The decoded query string. A name may occur several times; the order is kept.
+class Responder(Protocol):
+    """Turns the read of a request into its response. The response cache is one."""
 
-    Values are text in which U+FFFD replaces invalid UTF-8, as in JSON, so every value can be
-    stored, sent and shown. `get_bytes` returns the original bytes.
-    """
-
-    __slots__ = ("_first", "_values", "names", "unblocked")
-
-    def __init__(self, pairs: list[tuple[str, bytes]], unblocked: bytes = b"") -> None:
-        #: The query string as it was sent, but without `index` and `wait`.
-        self.unblocked = unblocked
-        self._first: dict[str, bytes] = {}
-        self._values: dict[str, list[str]] = {}
-        for name, value in pairs:
-            self._first.setdefault(name, value)
-            self._values.setdefault(name, []).append(value.decode("utf-8", "replace"))
-        self.names = self._values.keys()
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._values
-
-    def get(self, name: str, default: str = "") -> str:
-        """Return the first value of `name`, like Consul."""
-        values = self._values.get(name)
-        return values[0] if values else default
-
-    def get_bytes(self, name: str) -> bytes:
-        """Return the bytes of the first value of `name`, or b"" if it is missing."""
-        return self._first.get(name, b"")
-
-    def get_all(self, name: str) -> list[str]:
-        return list(self._values.get(name, ()))
-
-    def pairs(self) -> list[tuple[str, str]]:
-        """Return a (name, value) pair for every value."""
-        return [(name, value) for name, values in self._values.items() for value in values]
+    def __call__(
+        self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
+    ) -> Awaitable[ApiResponse]: ...
 
 
-NO_PARAMETERS = Parameters([])
-
-_BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
-
-
-def parse_query(raw: bytes) -> Parameters:
-    """Decode the query string. Raise `ValueError` for an invalid `%` escape, or `TooLarge`."""
-    if not raw:
-        return NO_PARAMETERS
-    return _decode_short(raw) if len(raw) <= _SHORT_BYTES else _decode(raw)
-
-
-def _decode(raw: bytes) -> Parameters:
-    if b"%" in raw and _BAD_ESCAPE.search(raw):
-        raise ValueError("invalid URL escape in the query string")
-    pairs, unblocked = [], []
-    parts = raw.replace(b";", b"&").split(b"&", limits.PARAMETERS.maximum)
-    limits.PARAMETERS.validate(len(parts))
-    for part in parts:
-        if part:
-            name, _, value = part.partition(b"=")
-            pairs.append((_unescaped(name).decode("utf-8", "replace"), _unescaped(value)))
-            if name not in (b"index", b"wait"):
-                unblocked.append(part)
-    # `datacenter` is the other name of `dc`, which wins. Handlers and plugins only read `dc`.
-    if not any(name == "dc" and value for name, value in pairs):
-        pairs[:0] = [("dc", value) for name, value in pairs if name == "datacenter"][:1]
-    return Parameters(pairs, b"&".join(unblocked))
-
-
-#: Clients repeat short query strings such as `stale&passing`. A usual token does not fit into one.
-_SHORT_BYTES = 40
-_decode_short = lru_cache(maxsize=128)(_decode)
-
-
-def _unescaped(raw: bytes) -> bytes:
-    if b"+" in raw:
-        raw = raw.replace(b"+", b" ")
-    return unquote_to_bytes(raw) if b"%" in raw else raw
+async def read_and_render(
+    request: ApiRequest, query: Query, options: ReadOptions, render: Render
+) -> ApiResponse:
+    """The `Responder` that runs each query, and shares nothing with other requests."""
+    return await render(await request.agent.read(query, options))
 
 
 class ApiRequest(msgspec.Struct, frozen=True):
     """A request as a handler gets it.
 
-    `agent`, `options` and `cached` are its target, which `registry.http.targets` has resolved: the
-    agent reads and writes in the requested datacenter.
+    `agent`, `options` and `is_cached` are its target, which `registry.http.targets` has resolved:
+    the agent reads and writes in the requested datacenter.
     """
 
     agent: AgentFacade
@@ -166,12 +97,12 @@ class ApiRequest(msgspec.Struct, frozen=True):
     pattern: str = ""  # the pattern of the route that matched
     read_parts: Callable[[int], AsyncIterator[bytes]] | None = None
     options: ReadOptions = ReadOptions()
-    cached: CachedReads | None = None
+    is_cached: bool = False  # whether `?cached` applies
     #: Reads that the agent's streams share.
     shared: SharedReads = msgspec.field(default_factory=SharedReads)
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
-    kept: KeptAnswers | None = None
+    responder: Responder = read_and_render
     #: The bytes of the request, if the same bytes may later get its answer without parsing.
     packet: bytes = b""
     #: Writes a finished response at once. The handler must still return that response.
@@ -197,6 +128,12 @@ class ApiRequest(msgspec.Struct, frozen=True):
         """The token that the client sent, else the agent's default token, else ""."""
         return self.agent.token
 
+    async def authorize(self, guard: Guard) -> Rights:
+        """Return the rights of the token. Raises `PermissionDenied` or the guard's refusal."""
+        rights = await self.agent.rights()
+        guard.validate(rights, node=self.agent.node_name, argument=self.argument)
+        return rights
+
     def answer(
         self, query: Query, render: Render, *, takes_pages: bool = False
     ) -> Awaitable[ApiResponse]:
@@ -208,12 +145,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
         options = self.options
         if takes_pages:
             options = msgspec.structs.replace(options, takes_pages=True)
-        if self.kept is None:
-            return self.answer_alone(query, options, render)
-        return self.kept.answer(self, query, options, render)
-
-    async def answer_alone(self, query: Query, options: ReadOptions, render: Render) -> ApiResponse:
-        return await render(await self.agent.read(query, options))
+        return self.responder(self, query, options, render)
 
     async def body(self, limit: int | None = None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 if it is over `limit` bytes."""
@@ -415,7 +347,7 @@ def guarded(handler: Handler, guard: Guard, path: tuple[Parameter, ...] = ()) ->
             return await handler(request)
         for parameter in path:
             parameter.of(request)
-        rights = await guard.validate(request)
+        rights = await request.authorize(guard)
         response = await handler(request)
         if response.stream is not None:
             response.stream = while_rights_last(request.agent, rights, response.stream)

@@ -17,15 +17,19 @@ import hashlib
 import re
 import time
 from collections.abc import Callable
-from copy import copy
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from registry.http.api import ApiRequest
+from registry.agent.facade import Backend
+from registry.http.api import ApiRequest, ApiResponse, Handler, read_and_render
 from registry.http.params import CACHE_CONTROL, FILTER, INVALID_CACHE_CONTROL
-from registry.state.base import Query, ReadOptions, ReadResult
+from registry.server.rpc.calls import Call
+from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.bounded_dict import BoundedDict
+
+T = TypeVar("T")
 
 #: Most queries to remember; the least recently used one is dropped. Each takes about 300 bytes.
 ENTRIES_MAX = 4096
@@ -83,11 +87,14 @@ class AnswerCache:
         #: Digest of a query -> when it was last a MISS, and when it was last made.
         self._times = BoundedDict[object, tuple[float, float]](ENTRIES_MAX)
 
-    def attached(self, request: ApiRequest) -> ApiRequest:
-        """Return the request with an agent whose reads go through the cache."""
-        cached, agent = CachedReads(self, request), copy(request.agent)
-        agent.read = cached.read
-        return replace(request, agent=agent, cached=cached)
+    async def respond(self, request: ApiRequest, handler: Handler) -> ApiResponse:
+        """Run the handler, and add the headers that describe its last read."""
+        backend = _CachedBackend(self, request)
+        agent = request.agent.through(request.agent.datacenter, backend)
+        response = await handler(replace(request, agent=agent, responder=read_and_render))
+        # The list of datacenters needs no read.
+        response.headers += backend.headers or self.record(request, request.path, waited=False)
+        return response
 
     def record(self, request: ApiRequest, question: object, waited: bool) -> list[tuple[str, str]]:
         """Remember that a `question` was answered now, and return the headers of the response.
@@ -106,22 +113,32 @@ class AnswerCache:
         return [("X-Cache", "HIT"), ("Age", f"{age_s:.0f}")] if hit else [("X-Cache", "MISS")]
 
 
-class CachedReads:
-    """The reads of one request with `?cached`. `headers` describe the last one."""
+class _CachedBackend:
+    """The backend of one request with `?cached`. `headers` describe its last read."""
 
     def __init__(self, cache: AnswerCache, request: ApiRequest) -> None:
-        self._cache, self._request = cache, request
+        self._cache, self._request, self._backend = cache, request, request.agent.backend
         self.headers: list[tuple[str, str]] = []
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         request = self._request
-        result = await request.agent.read(query, replace(options, min_index=0, wait_ms=0))
+        result = await self._backend.read(query, replace(options, min_index=0, wait_ms=0))
         waits = options.min_index > 0 and result.index <= options.min_index
         if waits:
-            result = await request.agent.read(query, options)
+            result = await self._backend.read(query, options)
         expression = FILTER.of(request) if request.pattern.startswith(FILTERED) else ""
-        self.record((request.agent.datacenter, repr(query), expression), waited=waits)
+        question = request.agent.datacenter, repr(query), expression
+        self.headers = self._cache.record(request, question, waited=waits)
         return result
 
-    def record(self, question: object, *, waited: bool = False) -> None:
-        self.headers = self._cache.record(self._request, question, waited)
+    async def write(self, command: Command) -> Any:
+        return await self._backend.write(command)
+
+    async def ask(self, call: Call[T]) -> T:
+        return await self._backend.ask(call)
+
+    def acting_as(self, token: str) -> Backend:
+        return self._backend.acting_as(token)
+
+    def statistics(self) -> dict[str, dict[str, str]]:
+        return self._backend.statistics()

@@ -14,16 +14,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
+from registry.acl.rights import Rights
 from registry.errors import PermissionDenied, RegistryError
+from registry.http.query_string import Parameters
 from registry.values.quote import quote
-
-if TYPE_CHECKING:
-    from registry.acl.rights import Rights
-    from registry.http.api import ApiRequest
 
 T = TypeVar("T")
 
@@ -101,6 +99,17 @@ def rejections(*texts: str) -> tuple[Refusal, ...]:
     return tuple(Refusal(500, text) for text in texts)
 
 
+class RequestValues(Protocol):
+    """The places of a request in which a parameter can be."""
+
+    @property
+    def argument(self) -> str: ...
+    @property
+    def query(self) -> Parameters: ...
+    @property
+    def headers(self) -> Mapping[str, str]: ...
+
+
 class Parameter(msgspec.Struct, frozen=True, eq=False):
     """A text in the query, in a header or in the path. Subclasses have other types."""
 
@@ -114,25 +123,25 @@ class Parameter(msgspec.Struct, frozen=True, eq=False):
     #: The error if the request has no value. It makes the parameter required.
     missing: Refusal | None = None
 
-    def of(self, request: ApiRequest) -> Any:
+    def of(self, request: RequestValues) -> Any:
         """Return the first value or "", or the list of all values if it may be repeated."""
         value = request.query.get_all(self.name) if self.repeated else self.text_of(request)
         if not value and self.missing:
             raise self.missing.error()
         return value
 
-    def is_in(self, request: ApiRequest) -> bool:
+    def is_in(self, request: RequestValues) -> bool:
         """Whether the query string has the parameter, even without a value."""
         return self.name in request.query.names
 
-    def text_of(self, request: ApiRequest) -> str:
+    def text_of(self, request: RequestValues) -> str:
         if self.place == "query":
             return request.query.get(self.name)
         if self.place == "header":
             return request.headers.get(self.name.lower(), "")
         return valid_text(request.argument)
 
-    def bytes_of(self, request: ApiRequest) -> bytes:
+    def bytes_of(self, request: RequestValues) -> bytes:
         """Return the value as the client sent it, which may be invalid UTF-8."""
         if self.place == "path":
             return request.argument.encode("utf-8", "surrogateescape")
@@ -157,7 +166,7 @@ class QueryFlag(Parameter, frozen=True):
     #: Set it for each flag that decides what a request changes.
     is_strict: bool = False
 
-    def of(self, request: ApiRequest) -> bool:
+    def of(self, request: RequestValues) -> bool:
         return self.name in request.query.names and self._value(request.query.get_all(self.name))
 
     def _value(self, texts: list[str]) -> bool:
@@ -182,7 +191,7 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
     #: Whether an empty value is parsed, too. Otherwise it counts as missing.
     parses_empty: bool = False
 
-    def of(self, request: ApiRequest) -> T | None:
+    def of(self, request: RequestValues) -> T | None:
         """Return the value, or None if it is missing."""
         query = request.query
         if self.name in query.names and ((text := query.get(self.name)) or self.parses_empty):
@@ -257,18 +266,16 @@ class Guard(msgspec.Struct, frozen=True):
     #: The error in place of "Permission denied".
     refusal: Refusal | None = None
 
-    async def validate(self, request: ApiRequest) -> Rights:
-        """Return the rights of the request's token. Raises `PermissionDenied` or the refusal."""
-        rights = await request.agent.rights()
+    def validate(self, rights: Rights, *, node: str, argument: str) -> None:
+        """Raise `PermissionDenied` or the refusal, unless the rights include this one."""
         if self.name != EACH:
-            names = {OWN_NODE: request.agent.node_name, ARGUMENT: request.argument}
+            names = {OWN_NODE: node, ARGUMENT: argument}
             try:
                 rights.validate(self.resource, names.get(self.name, self.name), self.access)
             except PermissionDenied as denied:
                 if self.refusal is None:
                     raise
                 raise self.refusal.error() from denied
-        return rights
 
 
 #: For an operation that needs no right.

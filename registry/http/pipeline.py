@@ -24,13 +24,11 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.errors import PermissionDenied, TooLarge
 from registry.http.allowed_hosts import READING, AllowedHosts
 from registry.http.api import (
-    NO_PARAMETERS,
     ApiRequest,
     ApiResponse,
     HttpError,
-    Parameters,
     decode_path,
-    parse_query,
+    read_and_render,
     text_response,
 )
 from registry.http.caching import AnswerCache
@@ -39,6 +37,7 @@ from registry.http.formatting import encode_head, format_body
 from registry.http.kept.answers import KeptAnswers, Repetition
 from registry.http.params import PRETTY
 from registry.http.plugin_middleware import PluginMiddleware
+from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.reads import NOTHING_READ
 from registry.http.request_metrics import RequestMetrics
 from registry.http.routing import Match, RoutedPattern, Router, is_printable, location, redirection
@@ -286,7 +285,7 @@ class RequestPipeline:
             client=incoming.client,
             pattern=match.endpoint.pattern,
             shared=self._shared,
-            kept=self._kept,
+            responder=read_and_render if self._kept is None else self._kept.answer,
             packet=incoming.packet if incoming.method == "GET" and not is_seen else b"",
             send_early=None if is_seen else incoming.send_early,
         )
@@ -333,7 +332,10 @@ class RequestPipeline:
             raise HttpError(405, f"method {method} not allowed", (("Allow", endpoint.allow),))
         if self._writers and method not in READING:
             self._validate_writer(request.client[0])
-        return await handler(resolve(request, endpoint.operations[method], self.cache))
+        request = resolve(request, endpoint.operations[method])
+        if request.is_cached:
+            return await self.cache.respond(request, handler)
+        return await handler(request)
 
     def _validate_writer(self, address: str) -> None:
         """Raise `HttpError` 403 unless the client is in an allowed network.

@@ -18,7 +18,7 @@ from registry.acl.rights import Rights
 from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
 from registry.http import openapi, subjects
-from registry.http.api import ApiRequest, ApiResponse, Handler, Route, guarded
+from registry.http.api import ApiRequest, ApiResponse, Handler, Route, guarded, read_and_render
 from registry.http.operations import Guard
 from registry.http.routing import Router
 from registry.http.targets import validate_datacenter
@@ -57,7 +57,7 @@ def _handler_of(route: HttpRoute) -> Handler:
             _request_for_plugin(request, asyncio.get_running_loop())
         )
         if request.method == "GET" and response.stream is None:
-            await guard.validate(request)  # again, because the handler may have waited
+            await request.authorize(guard)  # again, because the handler may have waited
         return response
 
     return guarded(handle, guard)
@@ -111,7 +111,7 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
         agent=agent,
         read_body=read_body,
         read_parts=read_parts,
-        kept=None,
+        responder=read_and_render,
         send_early=None,
         home=None,
     )

@@ -64,13 +64,11 @@ def refused_read(problem: HttpError) -> HttpError:
     return HttpError(problem.status, problem.text, NOTHING_READ)
 
 
-def read_response(request: ApiRequest, query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
+def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
     """Return `value` as JSON with all headers of a read."""
     headers = index_headers(meta)
     if query.tells_consistency:
         headers.append(("X-Consul-Effective-Consistency", CONSISTENCY_NAMES[meta.mode]))
-    if request.cached is not None:
-        headers.extend(request.cached.headers)
     return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
@@ -82,7 +80,7 @@ async def answer(
     `kind` is the type of the shown items, or None if the listing does not support filters.
     """
     fits = await _valid_filter(request, kind)
-    render = partial(_listed, request, query, show, fits)
+    render = partial(_listed, query, show, fits)
     return await shared_answer(request, query, render, takes_pages=True)
 
 
@@ -101,7 +99,6 @@ async def shared_answer(
 
 
 async def _listed(
-    request: ApiRequest,
     query: Query,
     show: Callable[[Any], T],
     fits: Predicate | None,
@@ -109,7 +106,7 @@ async def _listed(
 ) -> ReadResponse[list[T]]:
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))
-    response = read_response(request, query, meta, list[T]())
+    response = read_response(query, meta, list[T]())
     matches = None if fits is None else lambda view: fits(msgspec.to_builtins(view))
     await set_list(response, meta.value, show, matches)
     return response

@@ -1,4 +1,4 @@
-"""The target of a request: its datacenter, its read options and the agent's cache.
+"""The target of a request: its datacenter, its read options and `?cached`.
 
 The pipeline resolves the target from the parameters that the operation declares, before the handler
 runs. The handler only gets the agent of that datacenter, so it cannot use another by mistake.
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from registry.errors import NoPath
 from registry.http.api import ApiRequest, HttpError
-from registry.http.caching import AnswerCache, CacheControl
+from registry.http.caching import CacheControl
 from registry.http.errors import accepted, to_error
 from registry.http.operations import Operation, Parameter
 from registry.http.params import (
@@ -86,7 +86,7 @@ _TARGET_NAMES = frozenset(each.name for each in (DATACENTER, MAX_STALE, INDEX, W
 _DISCOVERY = ("/v1/catalog", "/v1/health")
 
 
-def resolve(request: ApiRequest, forms: tuple[Operation, ...], cache: AnswerCache) -> ApiRequest:
+def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
     """Return the request with its target. Raise `HttpError` if a parameter is invalid."""
     if request.pattern.startswith(NAMESPACED):
         _validate_no_namespace(request)
@@ -105,8 +105,10 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...], cache: AnswerCach
     elif KNOWN_DATACENTER in declared:
         there = in_datacenter(request, KNOWN_DATACENTER.of(request))
         request = request if isinstance(there.agent.backend, _Unreachable) else there
-    request = replace(request, options=parse_options(request, declared))
-    return cache.attached(request) if CACHED in declared and _is_cached(request) else request
+    options = parse_options(request, declared)
+    is_known = not isinstance(request.agent.backend, _Unreachable)
+    is_cached = is_known and CACHED in declared and _is_cached(request)
+    return replace(request, options=options, is_cached=is_cached)
 
 
 @lru_cache

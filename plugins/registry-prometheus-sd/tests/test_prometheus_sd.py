@@ -20,7 +20,8 @@ from registry_prometheus_sd.endpoint import Endpoint
 from registry_prometheus_sd.settings import Settings
 from registry_prometheus_sd.targets import health, target_group
 
-from registry.http.api import ApiRequest, HttpError, Parameters
+from registry.http.api import ApiRequest, HttpError
+from registry.http.query_string import Parameters
 
 NODE = {
     "Node": "n1",

@@ -77,4 +77,4 @@ async def answer_one(
     request: ApiRequest, query: Query, show: Callable[[Any], T], missing: Refusal = NOT_FOUND
 ) -> ReadResponse[T]:
     meta = await find_one(request, query, missing)
-    return read_response(request, query, meta, show(meta.value))
+    return read_response(query, meta, show(meta.value))

@@ -92,7 +92,7 @@ async def clone(request: ApiRequest) -> ReadResponse[LegacyIdObject]:
     if not legacy_type_of(token):
         raise _DENIED.error(headers=index_headers(meta))
     copy = SetLegacyToken(name=token.description, kind=legacy_type_of(token), rules=token.rules)
-    return read_response(request, query, meta, LegacyIdObject(ID=await write(request, copy)))
+    return read_response(query, meta, LegacyIdObject(ID=await write(request, copy)))
 
 
 @routes.get("/v1/acl/info/", _SECRET, *READ)
@@ -101,7 +101,7 @@ async def info(request: ApiRequest) -> ReadResponse[list[LegacyTokenObject]]:
     query = GetOwnToken(secret=_SECRET.of(request))
     meta = await ask(request, query)
     found = [_view(meta.value)] if meta.value and legacy_type_of(meta.value) else []
-    return read_response(request, query, meta, found)
+    return read_response(query, meta, found)
 
 
 @routes.get("/v1/acl/list", *READ)

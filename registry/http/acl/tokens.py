@@ -170,7 +170,7 @@ async def _expanded(request: ApiRequest, accessor: str) -> ReadResponse[TokenObj
     view = await in_background(
         lambda pace: expanded_token_view(meta.value, config.acl.down_policy, config.node_name)
     )
-    return read_response(request, query, meta, view)
+    return read_response(query, meta, view)
 
 
 @routes.get("/v1/acl/tokens", *READ, *_FILTERS, _SEVERAL_FILTERS)

@@ -12,8 +12,9 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import Any, Final
 
-from registry.http.api import Parameters, encode_json
+from registry.http.api import encode_json
 from registry.http.operations import valid_text
+from registry.http.query_string import Parameters
 from registry.http.routing import Match
 from registry.http.subjects import Subject
 from registry.urls import with_shown_urls

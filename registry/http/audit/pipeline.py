@@ -13,14 +13,7 @@ from msgspec.structs import replace
 
 from registry.config.values import AUDIT_STAGES
 from registry.errors import ConfigError, RegistryError, TokenNotFound, TooLarge
-from registry.http.api import (
-    NO_PARAMETERS,
-    ApiResponse,
-    Parameters,
-    decode_path,
-    parse_query,
-    text_response,
-)
+from registry.http.api import ApiResponse, decode_path, text_response
 from registry.http.audit.entries import (
     cleaned,
     event_line,
@@ -32,6 +25,7 @@ from registry.http.audit.files import AuditFile
 from registry.http.audit.writer import AuditWriter
 from registry.http.errors import DENIED_HEADER
 from registry.http.pipeline import IncomingRequest, RequestPipeline, sent_token
+from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.routing import Match, clean_path
 from registry.http.subjects import Subjects
 from registry.membership.addresses import format_address

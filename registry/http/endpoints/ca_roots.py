@@ -58,7 +58,7 @@ async def roots(request: ApiRequest) -> ApiResponse:
     certificate: str = meta.value or created  # a stale read may not have it yet
     if _PEM.of(request):
         return ApiResponse(200, certificate.encode(), _PEM_MEDIA, index_headers(meta))
-    return read_response(request, query, meta, _roots_object(certificate))
+    return read_response(query, meta, _roots_object(certificate))
 
 
 @routes.get("/v1/agent/connect/ca/roots", OPEN, *_PARTS)

@@ -138,11 +138,7 @@ async def datacenters(request: ApiRequest) -> ApiResponse:
     """List the known datacenters, the nearest first."""
     # `?dc=` is ignored: every datacenter gives the same list.
     known = await request.agent.datacenters.known()
-    response = json_response([each.name for each in known] or [request.agent.datacenter])
-    if request.cached is not None:
-        request.cached.record("datacenters")
-        response.headers.extend(request.cached.headers)
-    return response
+    return json_response([each.name for each in known] or [request.agent.datacenter])
 
 
 @routes.get("/v1/catalog/nodes", *READ, NEAR, NODE_META, FILTER)
@@ -160,7 +156,7 @@ async def services(request: ApiRequest) -> ReadResponse[dict[str, list[str]]]:
     query = ListServices(node_meta=node_meta(request))
 
     async def render(meta: ReadResult) -> ReadResponse[dict[str, list[str]]]:
-        return read_response(request, query, meta, meta.value)
+        return read_response(query, meta, meta.value)
 
     return await shared_answer(request, query, render)
 
@@ -169,7 +165,7 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
     """The same, but only the instances that match the filter count."""
     query = ListInstances(node_meta=node_meta(request))
     meta, fits = await ask_filtered(request, query, ServiceNodeView)
-    return read_response(request, query, meta, await tags_by_name(meta.value, fits))
+    return read_response(query, meta, await tags_by_name(meta.value, fits))
 
 
 async def tags_by_name(
@@ -216,9 +212,9 @@ async def node(request: ApiRequest) -> ReadResponse[NodeServicesView | None]:
     meta, fits = await ask_filtered(request, query, NodeServiceView)
     found: NodeServicesResult | None = meta.value
     if found is None:
-        return read_response(request, query, meta, None)
+        return read_response(query, meta, None)
     by_id = {each.id: each for each in apply_filter(fits, map(service_view, found.services))}
-    return read_response(request, query, meta, NodeServicesView(node_view(found.node), by_id))
+    return read_response(query, meta, NodeServicesView(node_view(found.node), by_id))
 
 
 @routes.get("/v1/catalog/node-services/", NODE_NAME, *READ, FILTER)
@@ -228,9 +224,9 @@ async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView
     meta, fits = await ask_filtered(request, query, NodeServiceView)
     found: NodeServicesResult | None = meta.value
     if found is None:
-        return read_response(request, query, meta, NodeServiceListView(None, None))
+        return read_response(query, meta, NodeServiceListView(None, None))
     shown = apply_filter(fits, map(service_view, found.services))
-    return read_response(request, query, meta, NodeServiceListView(node_view(found.node), shown))
+    return read_response(query, meta, NodeServiceListView(node_view(found.node), shown))
 
 
 @routes.get("/v1/catalog/gateway-services/", GATEWAY, *READ)

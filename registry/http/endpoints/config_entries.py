@@ -80,7 +80,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     meta = await ask(request, query)
     if meta.value is None:
         raise _NOT_FOUND.error(kind, name, headers=index_headers(meta))
-    return read_response(request, query, meta, entries.entry_view(meta.value))
+    return read_response(query, meta, entries.entry_view(meta.value))
 
 
 @routes.delete(

@@ -113,7 +113,7 @@ async def nodes(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     """List the coordinates of all nodes."""
     query = ListCoordinates()
     meta = await ask(request, query)
-    return read_response(request, query, meta, _shown(request, meta.value))
+    return read_response(query, meta, _shown(request, meta.value))
 
 
 @routes.get("/v1/coordinate/node/", _NODE, *READ, _SEGMENT, Refusal(404))
@@ -126,7 +126,7 @@ async def node(request: ApiRequest) -> ReadResponse[list[NodeCoordinateView]]:
     shown = _shown(request, found)
     if not shown:
         raise HttpError(404, "", tuple(index_headers(meta)))
-    return read_response(request, query, meta, shown)
+    return read_response(query, meta, shown)
 
 
 def _shown(request: ApiRequest, found: list[NodeCoordinate]) -> list[NodeCoordinateView]:

@@ -166,7 +166,7 @@ async def usage(request: ApiRequest) -> ReadResponse[UsageObject]:
     query = CountUsage(is_whole=True)
     meta = await ask(request, query)
     name = request.agent.datacenter
-    return read_response(request, query, meta, {"Usage": {name: _usage(meta.value)}})
+    return read_response(query, meta, {"Usage": {name: _usage(meta.value)}})
 
 
 def _usage(found: Usage) -> ServiceUsageObject:

@@ -282,7 +282,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     if INDEX.is_in(request):  # fail at once if the query does not exist, instead of blocking
         _found(request, await ask(request, query, at_once=True))
     meta = await ask(request, query)
-    return read_response(request, query, meta, [query_view(_found(request, meta))])
+    return read_response(query, meta, [query_view(_found(request, meta))])
 
 
 @routes.put("/v1/query/", _ID, DATACENTER, _BODY, *_INVALID_DEFINITION, *_UNKNOWN)
@@ -340,7 +340,7 @@ def _found(request: ApiRequest, meta: ReadResult) -> Any:
         raise to_error(meta.value, headers)
     if meta.value is None:
         # With `?cached`, Consul's cache loses the type of the error, so the status is 500.
-        raise HttpError(500 if request.cached is not None else 404, _NOT_FOUND.text, headers)
+        raise HttpError(500 if request.is_cached else 404, _NOT_FOUND.text, headers)
     return meta.value
 
 
@@ -381,7 +381,7 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         ran.failovers,
         *_about_read(meta),
     )
-    return read_response(request, query, meta, result)
+    return read_response(query, meta, result)
 
 
 async def _node_of_client(request: ApiRequest, options: ReadOptions) -> str:
@@ -397,4 +397,4 @@ async def _explain(request: ApiRequest, name: str) -> ApiResponse:
     _LIMIT.of(request)  # validated, but has no effect here
     meta = await ask(request, query, at_once=True)
     result = ExplanationView(query_view(_found(request, meta)), *_about_read(meta))
-    return read_response(request, query, meta, result)
+    return read_response(query, meta, result)

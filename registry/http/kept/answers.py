@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NotLeader
-from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render
+from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.kept.table import AnswerTable, KeptAnswer, Question
 from registry.http.kept.watchers import WatcherGroups
 from registry.server.reading.answer_source import NOT_ADMITTED, AnswerSource, lasting_topics
@@ -117,8 +117,7 @@ class KeptAnswers:
             return None if source.admit(kept.options) == NOT_ADMITTED else source.begin_round()
         if not self._use(source, kept):
             return None
-        assert kept.timer is not None, "it is set with the first packet"
-        kept.timer((time.perf_counter() - started_s) * 1000)
+        self._timer_of("GET", kept.pattern)((time.perf_counter() - started_s) * 1000)
         return kept.response
 
     def _use(self, source: AnswerSource, kept: KeptAnswer) -> bool:
@@ -143,10 +142,10 @@ class KeptAnswers:
     async def answer(
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> ApiResponse:
-        """Return `render` of the query's result. See `ApiRequest.answer`."""
+        """The `Responder` of the cache: return `render` of the query's result."""
         agent, topics = request.agent, lasting_topics(query)
-        if topics is None or request.cached is not None or agent.datacenter != self._datacenter:
-            return await request.answer_alone(query, options, render)
+        if topics is None or agent.datacenter != self._datacenter:
+            return await read_and_render(request, query, options, render)
         encoding = request.headers.get("accept-encoding")
         question = request.path, request.query.unblocked, agent.token, encoding
         read = _Read(request, query, render, question, topics)
@@ -156,7 +155,6 @@ class KeptAnswers:
             kept = await self._current(read, options)
             response = _response_of(kept)
             if request.packet and response.pieces is None:
-                kept.timer = self._timer_of(request.method, request.pattern)
                 self._table.link(request.packet, kept)
         return response if self._finish is not None else _copy_for_plugins(response)
 
@@ -190,7 +188,8 @@ class KeptAnswers:
         if source is None or (rights := source.rights_of(agent.token)) is None:
             return await self._unkept(read, options)
         self._misses += 1
-        kept = KeptAnswer(read.question, options, read.topics, rights, source.machine.applied_index)
+        pattern, index = read.request.pattern, source.machine.applied_index
+        kept = KeptAnswer(read.question, pattern, options, read.topics, rights, index)
         self._table.add(kept)
         try:
             result = await agent.read(read.query, options)
@@ -210,7 +209,9 @@ class KeptAnswers:
 
     async def _unkept(self, read: _Read, options: ReadOptions) -> KeptAnswer:
         result = await read.request.agent.read(read.query, options)
-        return await self._fill(KeptAnswer(read.question, options), read, result)
+        return await self._fill(
+            KeptAnswer(read.question, read.request.pattern, options), read, result
+        )
 
     async def _fill(self, kept: KeptAnswer, read: _Read, result: ReadResult) -> KeptAnswer:
         kept.index, kept.contact_ms = result.index, result.last_contact_ms

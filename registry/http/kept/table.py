@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -30,6 +29,7 @@ class KeptAnswer(msgspec.Struct, eq=False, gc=False):
     """One answer. It enters the table before its read, so a change during the read drops it."""
 
     question: Question
+    pattern: str  # of the route, for its metrics
     options: ReadOptions
     topics: tuple[Topic, ...] = ()
     rights: object = None  # see `AnswerSource.rights_of`
@@ -41,8 +41,6 @@ class KeptAnswer(msgspec.Struct, eq=False, gc=False):
     is_empty: bool = False
     is_lock: bool = False  # whether it shows a key that a session holds
     packets: tuple[bytes, ...] = ()
-    #: Records the time of a request that came as one of `packets`, in ms.
-    timer: Callable[[float], None] | None = None
     size_bytes: int = 0
 
 

@@ -96,7 +96,7 @@ async def node(request: ApiRequest) -> ReadResponse[UiNodeView]:
     meta = await ask(request, query)
     if not meta.value:
         raise HttpError(404, "", tuple(index_headers(meta)))
-    return read_response(request, query, meta, node_view(meta.value[0]))
+    return read_response(query, meta, node_view(meta.value[0]))
 
 
 @routes.get("/v1/internal/ui/services", *READ, FILTER, _SUMMARIES)
@@ -106,14 +106,14 @@ async def services(request: ApiRequest) -> ApiResponse:
     if not FILTER.is_in(request):
         all_services = SumUpServices()
         meta = await ask(request, all_services, takes_pages=True)
-        return read_response(request, all_services, meta, await _shown(meta, iter))
+        return read_response(all_services, meta, await _shown(meta, iter))
     query = AllHealth()
     meta, fits = await ask_filtered(request, query, InstanceView, takes_pages=True)
 
     def sum_up_kept(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
         return sum_up(each for each in found if apply_filter(fits, (instance_view(each),)))
 
-    return read_response(request, query, meta, await _shown(meta, sum_up_kept))
+    return read_response(query, meta, await _shown(meta, sum_up_kept))
 
 
 @routes.get("/v1/internal/ui/gateway-services-nodes/", GATEWAY, *READ, _SUMMARIES)
@@ -122,7 +122,7 @@ async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
     query = GatewayHealth(gateway=GATEWAY.of(request))
     request.declare(subjects.of_paths(f"/v1/catalog/gateway-services/{query.gateway}"))
     meta = await ask(request, query, takes_pages=True)
-    return read_response(request, query, meta, await _shown(meta, sum_up))
+    return read_response(query, meta, await _shown(meta, sum_up))
 
 
 async def _shown(

@@ -158,7 +158,7 @@ async def times(request: ApiRequest) -> ReadResponse[list[list[int]]]:
     """
     query = ChangeTimes()
     meta = await ask(request, query, at_once=True)
-    return read_response(request, query, meta, meta.value)
+    return read_response(query, meta, meta.value)
 
 
 @routes.get("/v1/internal/ui/lock-waits", DATACENTER, _SESSION, Answer(list[WaitObject]))

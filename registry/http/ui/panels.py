@@ -69,7 +69,7 @@ async def _page(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     found = list(_panels(agent))
     if not request.argument:
-        await Guard("agent", OWN_NODE, "read").validate(request)  # it reports on the plugins
+        await request.authorize(Guard("agent", OWN_NODE, "read"))  # it reports on the plugins
         # Relative links stay under the prefix of a proxy.
         base = _base(agent.config)
         shown = [replace(each, path=each.path.removeprefix(base)) for each, _ in found]
@@ -92,7 +92,7 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: GuardedPanel) 
     guard = Guard(*panel.needs)
     shown_objects = subjects.of_right(guard, subject)  # a panel cannot declare single objects
     request.declare(each._replace(is_prefix=guard.name == EACH) for each in shown_objects)
-    rights = await guard.validate(replace(request, argument=subject))
+    rights = await replace(request, argument=subject).authorize(guard)
     try:
         html = await panel.draw(PanelRequest(subject=subject, query=query, rights=rights))
     except RegistryError as problem:

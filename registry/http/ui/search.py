@@ -69,7 +69,7 @@ async def search(request: ApiRequest) -> ReadResponse[FoundObject]:
         limit=_LIMIT.of(request) or _HITS,
     )
     meta = await ask(request, query)
-    return read_response(request, query, meta, _shown(meta.value))
+    return read_response(query, meta, _shown(meta.value))
 
 
 def _shown(found: SearchHits) -> FoundObject:

@@ -23,7 +23,8 @@ from registry.agent.server_or_client import ClientRole, ServerRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig, LimitsConfig, Performance, Telemetry, UnixSockets
 from registry.errors import NoLeader, Overloaded
-from registry.http.api import ApiRequest, Parameters
+from registry.http.api import ApiRequest
+from registry.http.query_string import Parameters
 from registry.http.targets import parse_options
 from registry.rpc.server import RpcServer
 from registry.server.rpc.calls import FactsCall

@@ -18,10 +18,11 @@ from openapi_spec_validator import validate
 import registry.http
 from registry.hooks import HttpRoute
 from registry.http import openapi, pipeline
-from registry.http.api import ApiRequest, ApiResponse, Parameters, Routes, text_response
+from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.app import TABLES
 from registry.http.operations import Operation, Parameter, Refusal, matches
 from registry.http.plugin_routes import add_plugin_routes
+from registry.http.query_string import Parameters
 from registry.http.routing import RoutedPattern, Router
 from registry.http.server import HttpServer
 from registry.plugins import Plugins

@@ -8,13 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.config.values import AgentConfig
-from registry.http.api import ApiRequest, HttpError, parse_query
+from registry.http.api import ApiRequest, HttpError
 from registry.http.bodies import decode_json
-from registry.http.caching import AnswerCache, CacheControl
+from registry.http.caching import CacheControl
 from registry.http.errors import accepted
 from registry.http.formatting import accepts_gzip, compress
 from registry.http.operations import Operation
 from registry.http.params import READ
+from registry.http.query_string import parse_query
 from registry.http.targets import resolve, validate_datacenter
 from registry.state.base import ReadOptions, Refused
 from registry.testing.serving import make_facade
@@ -34,7 +35,7 @@ def request(
 
 
 def read_options(request: ApiRequest) -> ReadOptions:
-    resolved = resolve(request, (Operation(summary="Read", parameters=READ),), AnswerCache())
+    resolved = resolve(request, (Operation(summary="Read", parameters=READ),))
     validate_datacenter(resolved)
     return resolved.options
 

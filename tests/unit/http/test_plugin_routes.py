@@ -9,10 +9,10 @@ from typing import Any
 
 from registry.agent.facade import AgentFacade
 from registry.hooks import HttpRoute
-from registry.http.api import ApiRequest, ApiResponse, json_response, parse_query
-from registry.http.caching import AnswerCache
+from registry.http.api import ApiRequest, ApiResponse, json_response
 from registry.http.plugin_routes import add_plugin_routes
 from registry.http.queries import KvGet, read_options
+from registry.http.query_string import parse_query
 from registry.http.routing import Router
 from registry.http.targets import resolve, with_origin
 from registry.state.kv import KvSet
@@ -66,7 +66,7 @@ async def ask(facade: AgentFacade, query: bytes = b"") -> ApiResponse:
         read_parts=read_own_parts,
         client=("192.0.2.1", 1),
     )
-    request = resolve(request, endpoint.operations["GET"], AnswerCache())
+    request = resolve(request, endpoint.operations["GET"])
     try:
         return await endpoint.handlers["GET"](request)
     finally:
