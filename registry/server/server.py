@@ -81,7 +81,8 @@ from registry.state.limits import (
     validate_size_without_values,
 )
 from registry.state.machine import StateMachine, encode_command
-from registry.state.recent import LEADERSHIP, ChangedAfter
+from registry.state.recent import LEADERSHIP
+from registry.state.recent_queries import ChangedAfter
 from registry.state.txn import Txn, TxnOutcome, carries_secret
 from registry.tasks import task_group
 from registry.values.members import Member

@@ -7,7 +7,7 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
@@ -20,9 +20,6 @@ from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.bounds import TimeMs
-
-if TYPE_CHECKING:
-    from registry.state.machine import StateMachine
 
 _Record = TypeVar("_Record", bound=msgspec.Struct)
 
@@ -41,6 +38,7 @@ class Transaction(Overlay):
 
     __slots__ = (
         "_mark",
+        "ended_sessions",
         "index",
         "now_ms",
         "released",
@@ -62,6 +60,9 @@ class Transaction(Overlay):
         self.trees_deleted = 0
         #: Node name and check id of each check whose status the current command changed.
         self.status_changes: list[tuple[str, str]] = []
+        #: The ids of the sessions that the current command ended. The state machine then deletes
+        #: their prepared queries.
+        self.ended_sessions: list[str] = []
         self._mark = 0
 
     def begin(self, index: int, now_ms: int) -> None:
@@ -69,13 +70,13 @@ class Transaction(Overlay):
         self.index = index
         self.now_ms = now_ms
         self.released = self.trees_deleted = 0
-        self.status_changes = []
+        self.status_changes, self.ended_sessions = [], []
         self._mark = len(self.touched)
 
     def undo(self) -> None:
         self.rollback()
         del self.touched[self._mark :]
-        self.status_changes = []
+        self.status_changes, self.ended_sessions = [], []
 
     def touch(self, *topics: Topic) -> None:
         self.touched.extend(topics)
@@ -219,7 +220,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     ignores_token: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
-        if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows", "find"}:
+        if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows"}:
             validate_declared(cls, Query, "authorize", "visible")
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
@@ -286,19 +287,6 @@ class Listing(Query, frozen=True, kw_only=True):
         rows = Rows(self.rows_as(rights, reader))
         value = list(rows)
         return rows.index, value
-
-
-class MemoryQuery(Query, frozen=True, kw_only=True):
-    """A query about what a server keeps in memory, not in the store. `find` replaces `run`."""
-
-    def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, Any]:
-        """Return `(index, value)`. `cluster_id` is the cluster of the server."""
-        raise NotImplementedError
-
-    def find_as(self, rights: Rights, machine: StateMachine, cluster_id: str) -> tuple[int, Any]:
-        """`find` for a token."""
-        index, value = self.find(machine, cluster_id)
-        return index, self.visible(rights, value)
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import groupby, islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -21,17 +21,15 @@ from registry.state.access import (
     rows_where,
     unfiltered,
 )
-from registry.state.base import Command, MemoryQuery, Query, Refused, Transaction
+from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.kv import KvEntry, KvValue, SecretValue
+from registry.state.memory_query import MemoryQuery, StateMemory
 from registry.state.sessions import find_session
 from registry.state.topics import Topic, kv_topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
 from registry.values.session import Session
-
-if TYPE_CHECKING:
-    from registry.state.machine import StateMachine
 
 #: `HeldLocks` names at most this number of keys for each session, and counts the others.
 KEYS_NAMED_MAX: Final = 100
@@ -162,7 +160,7 @@ class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
     authorize = any_token
     visible = rows_where(lambda rights, row: rights.allows("key", row[0], "read"))
 
-    def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
-        keys = kv.held_keys(machine.reader, self.session, KEYS_NAMED_MAX)
-        count_of = machine.topics.count
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
+        keys = kv.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)
+        count_of = memory.topics.count
         return 0, [(key, count) for key in keys if (count := count_of(kv_topic(key)))]

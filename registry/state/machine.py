@@ -29,7 +29,7 @@ from registry.state import (
     names_below,
     operator,
     prepared,
-    recent,
+    recent_queries,
     search,
     sessions,
     sinks,
@@ -54,7 +54,7 @@ from registry.state.catalog import commands as catalog_commands
 from registry.state.catalog import coordinates, flapping, health, orders, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
-from registry.state.catalog.flapping import StatusChanges
+from registry.state.catalog.status_changes import StatusChanges
 from registry.state.changes import ChangeJournal
 from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
@@ -85,7 +85,7 @@ FAMILIES: Final = (
     authority,
     orders,
     flapping,
-    recent,
+    recent_queries,
     rechecked,
     restore,
     old_commands,
@@ -345,6 +345,8 @@ class StateMachine:
             command = _command_decoder.decode(entry.data)
             tx.now_ms = command.now_ms
             result = command.apply(tx)
+            for session_id in tx.ended_sessions:
+                prepared.delete_queries_of_session(tx, session_id)
         except (StorageError, OSError):
             raise  # the store of this server failed, not the command
         except (MemoryError, RecursionError) as error:

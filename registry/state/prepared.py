@@ -205,14 +205,11 @@ def _mark_changed(tx: Transaction, query: PreparedQuery) -> None:
     tx.mark_changed(_INDEX, query_topic(query.id), table_topic("queries"))
 
 
-def _delete_queries_of_session(tx: Transaction, session_id: str) -> None:
+def delete_queries_of_session(tx: Transaction, session_id: str) -> None:
     for pointer in list(BY_SESSION.scan(tx, fold(session_id))):
         query = get_query(tx, pointer.id)
         if query is not None:  # a restored state may have an index row without its query
             _delete_query(tx, query)
-
-
-sessions.on_session_end(_delete_queries_of_session)
 
 
 # Validation. It happens before the proposal, because the rules for patterns can differ between

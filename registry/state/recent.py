@@ -1,4 +1,4 @@
-"""Remembers which keys, services and nodes changed recently, and answers queries about them.
+"""Remembers which keys, services and nodes changed recently.
 
 A client that follows a part of the state knows an index and asks for the changes after it. For each
 key, service and node, the server stores the index of its last change. A service that changes a
@@ -6,7 +6,8 @@ thousand times uses one row, so the table stays small. All servers have the same
 can continue with any of them.
 
 The table starts when the server starts, and drops the oldest rows when it is full. If the client's
-index is older than the table, the client must read everything again.
+index is older than the table, the client must read everything again. The queries are in
+`recent_queries`.
 """
 
 from __future__ import annotations
@@ -14,38 +15,23 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator
 from heapq import merge
-from itertools import compress, islice, starmap, takewhile
-from typing import TYPE_CHECKING, Any, Final, Literal
+from itertools import islice, starmap, takewhile
+from typing import Any, Final, Literal
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.state.access import (
-    any_token,
-    unfiltered,
-)
-from registry.state.access.catalog import (
-    may_read_service,
-)
-from registry.state.base import MemoryQuery
 from registry.state.catalog.records import (
     connect_topic,
     fold,
-    get_node,
-    instances_of,
     instances_topic,
     node_checks_topic,
     node_services_topic,
     node_topic,
     service_topic,
 )
-from registry.state.kv import LOCKS_TOPIC, session_locks_topic
+from registry.state.kv import session_locks_topic
 from registry.state.sessions import node_sessions_topic
-from registry.state.topics import ALL, Topic, kv_prefix_topic, kv_topic, kv_tree_topic, table_topic
-from registry.storage.store import Reader
-
-if TYPE_CHECKING:
-    from registry.state.machine import StateMachine
+from registry.state.topics import ALL, Topic, kv_topic, kv_tree_topic
 
 #: Rows for each kind of topic. A row takes about 200 bytes.
 ROWS_MAX: Final = 20_000
@@ -69,7 +55,7 @@ def _topic_kinds(*topics: Topic) -> tuple[str, ...]:
 
 
 #: For each part, the kinds of topics that name its changed items.
-_TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
+TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "key": (_KEY,),
     "prefix": (_KEY,),
     "service": _topic_kinds(service_topic("")),
@@ -141,7 +127,7 @@ class RecentChanges:
         self._reset(index)
 
     def _reset(self, index: int) -> None:
-        kinds = {_TREE, *_SHOWN_KINDS, *(kind for kinds in _TOPIC_KINDS.values() for kind in kinds)}
+        kinds = {_TREE, *_SHOWN_KINDS, *(kind for kinds in TOPIC_KINDS.values() for kind in kinds)}
         self._last = {kind: _LastIndexes(index) for kind in kinds}
 
     def note(self, topics: frozenset[Topic], index: int) -> None:
@@ -168,7 +154,7 @@ class RecentChanges:
         None if the table does not go back to `index`, or if a whole tree of the part's keys was
         deleted.
         """
-        tables = [self._last[kind] for kind in _TOPIC_KINDS[part.kind]]
+        tables = [self._last[kind] for kind in TOPIC_KINDS[part.kind]]
         if any(index < last.since for last in tables):
             return None
         if part.kind in ("key", "prefix"):
@@ -180,7 +166,7 @@ class RecentChanges:
 
     def has_more_after(self, index: int, part: Followed, count: int) -> bool:
         """Whether over `count` items of the part's kind changed after `index`, in any part."""
-        tables = (self._last[kind] for kind in _TOPIC_KINDS[part.kind])
+        tables = (self._last[kind] for kind in TOPIC_KINDS[part.kind])
         return any(True for last in tables for _ in islice(last.after(index), count, None))
 
     def _keys_after(self, index: int, part: Followed) -> tuple[bytes, ...] | None:
@@ -205,134 +191,3 @@ class LastChange(msgspec.Struct, frozen=True, array_like=True):
     kind: str
     name: bytes
     index: int
-
-
-class Changed(msgspec.Struct, frozen=True, array_like=True):
-    """The changed items of each part up to `index`, as returned by `RecentChanges.after`."""
-
-    index: int
-    #: The cluster of the index. Another cluster may use the same indexes.
-    cluster_id: str
-    parts: tuple[tuple[bytes, ...] | None, ...]
-
-
-class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
-    """The items of `parts` that changed after `index`: a `Changed`.
-
-    With index 0 it has None for every part. A blocking read returns when something has changed. It
-    also returns when the server stops leading, so that the client can ask the next leader.
-    """
-
-    index: int
-    cluster_id: str = ""  # the cluster of `index`; "" if unknown
-    parts: tuple[Followed, ...]
-
-    authorize = any_token
-    visible = unfiltered
-
-    def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, Changed]:
-        return self.find_as(ALL_RIGHTS, machine, cluster_id)
-
-    def find_as(
-        self, rights: Rights, machine: StateMachine, cluster_id: str
-    ) -> tuple[int, Changed]:
-        recent = machine.recent
-        index = max(1, machine.index)  # clients never see 0; the first entry changes nothing
-        is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
-        parts = tuple(
-            _readable(rights, machine.reader, part, recent.after(self.index, part))
-            if is_known
-            else None
-            for part in self.parts
-        )
-        has_changed = any(part is None or part for part in parts)
-        return self.index + has_changed, Changed(index, cluster_id, parts)
-
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
-
-
-#: The resource whose rules decide about the items of each part.
-_RESOURCES: Final = {
-    "prefix": "key",
-    "locks": "key",
-    "services": "service",
-    "nodes": "node",
-    "checks": "node",
-    "sessions": "session",
-}
-
-#: The most names that are checked one by one. Each takes some microseconds of the event loop.
-_CHECKED_MAX: Final = 1000
-
-
-def _readable(
-    rights: Rights, reader: Reader, part: Followed, names: tuple[bytes, ...] | None
-) -> tuple[bytes, ...] | None:
-    """The changed items that the token may read; None if the client must read the part again."""
-    resource = _RESOURCES.get(part.kind, part.kind)
-    if not names or rights.reads_all(resource):
-        return names
-    if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
-        return None
-    verdicts = [_may_read(rights, reader, resource, name) for name in names]
-    if None not in verdicts:
-        return tuple(compress(names, verdicts))
-    if part.name:  # the client has sent this name
-        return names if rights.allows(resource, part.name, "read") else ()
-    return None
-
-
-def _may_read(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
-    """None for a deleted node or service: rules go by its spelling, which is no longer known."""
-    if resource == "key" or rights.reads_all(resource):
-        return rights.allows(resource, name, "read")
-    if resource == "service":
-        service = next(instances_of(reader, name.decode()), None)
-        return None if service is None else may_read_service(rights, service)
-    node = get_node(reader, name.decode())
-    return None if node is None else rights.allows(resource, node.node, "read")
-
-
-def _topics_of(part: Followed) -> tuple[Topic, ...]:
-    """The topics that a blocking read of this part waits for."""
-    if part.kind == "key":
-        return (kv_topic(part.name),)
-    if part.kind == "prefix":
-        return (kv_prefix_topic(part.name),)
-    if part.name:
-        return tuple((kind, part.folded) for kind in _TOPIC_KINDS[part.kind])
-    if part.kind in ("checks", "sessions"):
-        return (table_topic(part.kind),)
-    if part.kind == "locks":
-        return (LOCKS_TOPIC,)
-    return tuple(map(table_topic, ("nodes", "services", "checks")))
-
-
-#: The highest number of changes in one answer.
-LATEST_MAX: Final = 1000
-
-
-class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
-    """The last changes, latest first. Only changes since the answering server started are known."""
-
-    waits_for = (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))
-
-    limit: int
-
-    authorize = any_token
-    visible = unfiltered
-
-    def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[LastChange]]:
-        return self.find_as(ALL_RIGHTS, machine, cluster_id)
-
-    def find_as(
-        self, rights: Rights, machine: StateMachine, cluster_id: str
-    ) -> tuple[int, list[LastChange]]:
-        readable = (
-            each
-            for each in islice(machine.recent.latest(), LATEST_MAX)
-            if _may_read(rights, machine.reader, each.kind, each.name)
-        )
-        found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
-        return max((change.index for change in found), default=0), found

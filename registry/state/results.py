@@ -96,8 +96,7 @@ def result_type(kind: type[Command] | type[Query]) -> Any:
 
 
 def _returned(function: Callable[..., Any]) -> Any:
-    # Families cannot import `StateMachine`, the type of an argument of `find`.
-    return typing.get_type_hints(function, localns={"StateMachine": Any})["return"]
+    return typing.get_type_hints(function)["return"]
 
 
 @functools.cache

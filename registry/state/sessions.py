@@ -21,7 +21,7 @@ catalog.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -60,17 +60,6 @@ PLAIN_ROWS: Final = {_NODES: text_key, _CHECKS: text_key, _RENEWALS: u64_row}
 
 
 _sessions = Table("sessions", Session)
-
-#: Called with the transaction and the id of a session that is ending.
-_end_listeners: list[Callable[[Transaction, str], None]] = []
-
-
-def on_session_end(listener: Callable[[Transaction, str], None]) -> None:
-    """Register a function that deletes what belongs to an ended session.
-
-    Other families call this when they are imported.
-    """
-    _end_listeners.append(listener)
 
 
 # Ids and topics
@@ -133,7 +122,7 @@ def invalidate_sessions_of_check(tx: Transaction, node: str, check_id: str) -> N
 
 
 def end_session(tx: Transaction, session: Session) -> None:
-    """Delete the session, release or delete its keys, and call the listeners."""
+    """Delete the session, and release or delete its keys."""
     key = _normalized_id(session.id)
     _sessions.delete(tx, key)
     for row in _index_rows(key, session):
@@ -144,8 +133,7 @@ def end_session(tx: Transaction, session: Session) -> None:
     delay_ms = min(session.lock_delay_ns // MILLISECOND, LOCK_DELAY_MAX_MS)
     until_ms = tx.now_ms + delay_ms if delay_ms > 0 else 0
     kv.release_keys(tx, session.id, kv.Release(session.behavior == DELETE, until_ms))
-    for listener in _end_listeners:
-        listener(tx, session.id)
+    tx.ended_sessions.append(session.id)
 
 
 def _index_rows(key: str, session: Session) -> list[bytes]:

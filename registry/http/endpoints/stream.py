@@ -42,7 +42,7 @@ from registry.http.targets import validate_datacenter
 from registry.state.base import Query
 from registry.state.kv import KvGet
 from registry.state.pages import Pages
-from registry.state.recent import Changed, ChangedAfter
+from registry.state.recent_queries import Changed, ChangedAfter
 from registry.tasks import task_group
 from registry.values import limits
 

@@ -21,7 +21,8 @@ from registry.state.catalog.flapping import FlappingChecks
 from registry.state.catalog.queries import CountUsage
 from registry.state.key_listings import COUNTED_MAX, KvCount
 from registry.state.locks import LockWaits
-from registry.state.recent import LastChange, LastChanges
+from registry.state.recent import LastChange
+from registry.state.recent_queries import LastChanges
 from registry.state.times import ChangeTimes
 from registry.values.certificate_expiry import announced_expiries
 

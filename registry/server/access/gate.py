@@ -24,7 +24,7 @@ from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.machine import StateMachine
 from registry.state.prepared import ExecuteQuery
-from registry.state.recent import ChangedAfter
+from registry.state.recent_queries import ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.topics import ALL, Topic
 from registry.values.bounded_dict import BoundedDict

@@ -25,12 +25,14 @@ from registry.server.reading.shared_reads import SharedReads
 from registry.server.reading.summaries import Summaries
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
-from registry.state.base import MemoryQuery, Query, ReadOptions, ReadResult
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.records import shows_checks
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine, encode_query
+from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
-from registry.state.recent import LEADERSHIP, ChangedAfter
+from registry.state.recent import LEADERSHIP
+from registry.state.recent_queries import ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.subjects import subject_index
 from registry.state.topics import Waiter

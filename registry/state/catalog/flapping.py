@@ -7,11 +7,6 @@ starts.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable
-from itertools import takewhile
-from typing import TYPE_CHECKING, Final
-
 import msgspec
 
 from registry.state.access import (
@@ -21,52 +16,12 @@ from registry.state.access import (
 from registry.state.access.catalog import (
     may_read_check,
 )
-from registry.state.base import MemoryQuery
 from registry.state.catalog.records import get_check
-from registry.values.bounded_dict import BoundedDict
-
-if TYPE_CHECKING:
-    from registry.state.machine import StateMachine
-
-#: A check is flapping if its status changed at least this often within the window.
-CHANGES_MIN: Final = 4
-WINDOW_MS: Final = 10 * 60 * 1000
-
-#: Limits of checks, and of changes for each check, that are kept: 5 MB at most.
-CHECKS_MAX: Final = 10_000
-CHANGES_MAX: Final = 50
-
-#: Node name and check id, in lower case.
-CheckKey = tuple[str, str]
-
-
-class StatusChanges:
-    """The times of recent status changes by check, ordered by the last change."""
-
-    def __init__(self) -> None:
-        self._times = BoundedDict[CheckKey, deque[int]](CHECKS_MAX)
-
-    def note(self, checks: Iterable[CheckKey], now_ms: int) -> None:
-        for check in checks:
-            times = self._times[check] = self._times.get(check, deque(maxlen=CHANGES_MAX))
-            times.append(now_ms)
-        begin = now_ms - WINDOW_MS
-        for check in list(takewhile(lambda each: self._times[each][-1] <= begin, self._times)):
-            del self._times[check]
-
-    def flapping(self, now_ms: int) -> list[tuple[CheckKey, list[int]]]:
-        """The flapping checks with the times of their changes."""
-        begin = now_ms - WINDOW_MS
-        found = [
-            (check, [at for at in times if at > begin])
-            for check, times in self._times.items()
-            if len(times) >= CHANGES_MIN
-        ]
-        return [(check, times) for check, times in found if len(times) >= CHANGES_MIN]
+from registry.state.memory_query import MemoryQuery, StateMemory
 
 
 class FlappingCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """`changes` is the number of changes since `since_ms`, at most `CHANGES_MAX`."""
+    """`changes` counts the changes since `since_ms`, at most `status_changes.CHANGES_MAX`."""
 
     node: str
     check_id: str
@@ -84,7 +39,7 @@ class FlappingChecks(MemoryQuery, tag="flapping-checks", frozen=True, kw_only=Tr
     authorize = any_token
     visible = rows_where(may_read_check)
 
-    def find(self, machine: StateMachine, cluster_id: str) -> tuple[int, list[FlappingCheck]]:
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[FlappingCheck]]:
         found = [
             FlappingCheck(
                 node=check.node,
@@ -94,7 +49,7 @@ class FlappingChecks(MemoryQuery, tag="flapping-checks", frozen=True, kw_only=Tr
                 changes=len(times),
                 since_ms=times[0],
             )
-            for (node, check_id), times in machine.status_changes.flapping(self.now_ms)
-            if (check := get_check(machine.reader, node, check_id)) is not None
+            for (node, check_id), times in memory.status_changes.flapping(self.now_ms)
+            if (check := get_check(memory.reader, node, check_id)) is not None
         ]
         return 0, sorted(found, key=lambda each: (-each.changes, each.node, each.check_id))

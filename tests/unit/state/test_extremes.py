@@ -32,7 +32,7 @@ from registry.state.machine import (
 from registry.state.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
 from registry.state.operator import GetAutopilot
 from registry.state.prepared import ExplainQuery, ListQueries
-from registry.state.recent import ChangedAfter, LastChanges
+from registry.state.recent_queries import ChangedAfter, LastChanges
 from registry.state.results import decode_result, encode_result
 from registry.state.sessions import SessionList, SessionsWithTtl
 from registry.storage.memory import MemoryStore

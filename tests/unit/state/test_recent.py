@@ -11,7 +11,8 @@ from registry.state import kv, recent
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import service_topic
 from registry.state.kv import KvDeleteTree, KvSet
-from registry.state.recent import ChangedAfter, Followed, RecentChanges, RecentKind
+from registry.state.recent import Followed, RecentChanges, RecentKind
+from registry.state.recent_queries import Changed, ChangedAfter
 from registry.state.topics import ALL, Topic, kv_topic, kv_tree_topic, table_topic
 from registry.values.catalog import Service
 from support.state import Replica
@@ -113,7 +114,7 @@ def test_the_index_of_another_cluster_is_unknown(index: int, cluster_id: str, kn
     query = ChangedAfter(index=index, cluster_id=cluster_id, parts=(Followed("services"),))
     machine: Any = SimpleNamespace(recent=table(), index=12, reader=None)
     returned, changed = query.find(machine, "c1")
-    assert changed == recent.Changed(12, "c1", ((),) if knows else (None,))
+    assert changed == Changed(12, "c1", ((),) if knows else (None,))
     assert returned == (index if knows else index + 1), (
         "a blocking read returns if the index is unknown"
     )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from registry.state import sessions as sessions_module
 from registry.state.base import Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.key_listings import KvList
@@ -27,7 +26,6 @@ from registry.state.sessions import (
     SessionRenew,
     SessionsOfNode,
     SessionsWithTtl,
-    on_session_end,
 )
 from registry.state.topics import Topic, kv_topic, table_topic
 from registry.values.catalog import Check
@@ -218,17 +216,6 @@ def test_an_ended_session_leaves_no_rows(replica: Replica) -> None:
     replica.apply(SessionRenew(id=session.id))
     replica.apply(SessionDestroy(id=session.id))
     assert [key for key, _ in replica.machine.reader.scan(b"ssession", b"ssessioo")] == []
-
-
-def test_listeners_are_called_when_a_session_ends(
-    replica: Replica, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ended: list[str] = []
-    monkeypatch.setattr(sessions_module, "_end_listeners", [])
-    on_session_end(lambda tx, session_id: ended.append(session_id))
-    session = create(replica)
-    replica.apply(SessionDestroy(id=session.id))
-    assert ended == [session.id]
 
 
 def test_ending_a_session_wakes_its_readers(replica: Replica) -> None:

@@ -62,7 +62,7 @@ from registry.state.mesh.entries import (
 from registry.state.names_below import HasNamesBelow
 from registry.state.operator import GetAutopilot
 from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery
-from registry.state.recent import ChangedAfter, LastChanges
+from registry.state.recent_queries import ChangedAfter, LastChanges
 from registry.state.search import KvSearch
 from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, SessionsWithTtl
 from registry.state.subjects import subject_index

@@ -1,0 +1,42 @@
+"""The base class of queries about what a server keeps in memory, beside its store."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from registry.acl.rights import Rights
+from registry.state.access import validate_declared
+from registry.state.base import Query
+from registry.state.catalog.status_changes import StatusChanges
+from registry.state.recent import RecentChanges
+from registry.state.topics import TopicHub
+from registry.storage.store import Reader
+
+
+class StateMemory(Protocol):
+    """The attributes of `StateMachine` that these queries read."""
+
+    recent: RecentChanges
+    status_changes: StatusChanges
+    topics: TopicHub
+
+    @property
+    def index(self) -> int: ...
+    @property
+    def reader(self) -> Reader: ...
+
+
+class MemoryQuery(Query, frozen=True, kw_only=True):
+    """A query about what a server keeps in memory, not in the store. `find` replaces `run`."""
+
+    def __init_subclass__(cls) -> None:
+        validate_declared(cls, Query, "authorize", "visible")
+
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, Any]:
+        """Return `(index, value)`. `cluster_id` is the cluster of the server."""
+        raise NotImplementedError
+
+    def find_as(self, rights: Rights, memory: StateMemory, cluster_id: str) -> tuple[int, Any]:
+        """`find` for a token."""
+        index, value = self.find(memory, cluster_id)
+        return index, self.visible(rights, value)

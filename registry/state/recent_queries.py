@@ -1,0 +1,155 @@
+"""The queries about recent changes, which `registry.state.recent` remembers."""
+
+from __future__ import annotations
+
+from itertools import compress, islice
+from typing import Final
+
+import msgspec
+
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state.access import (
+    any_token,
+    unfiltered,
+)
+from registry.state.access.catalog import (
+    may_read_service,
+)
+from registry.state.catalog.records import (
+    get_node,
+    instances_of,
+)
+from registry.state.kv import LOCKS_TOPIC
+from registry.state.memory_query import MemoryQuery, StateMemory
+from registry.state.recent import LEADERSHIP, TOPIC_KINDS, Followed, LastChange
+from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
+from registry.storage.store import Reader
+
+
+class Changed(msgspec.Struct, frozen=True, array_like=True):
+    """The changed items of each part up to `index`, as returned by `RecentChanges.after`."""
+
+    index: int
+    #: The cluster of the index. Another cluster may use the same indexes.
+    cluster_id: str
+    parts: tuple[tuple[bytes, ...] | None, ...]
+
+
+class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
+    """The items of `parts` that changed after `index`: a `Changed`.
+
+    With index 0 it has None for every part. A blocking read returns when something has changed. It
+    also returns when the server stops leading, so that the client can ask the next leader.
+    """
+
+    index: int
+    cluster_id: str = ""  # the cluster of `index`; "" if unknown
+    parts: tuple[Followed, ...]
+
+    authorize = any_token
+    visible = unfiltered
+
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, Changed]:
+        return self.find_as(ALL_RIGHTS, memory, cluster_id)
+
+    def find_as(self, rights: Rights, memory: StateMemory, cluster_id: str) -> tuple[int, Changed]:
+        recent = memory.recent
+        index = max(1, memory.index)  # clients never see 0; the first entry changes nothing
+        is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
+        parts = tuple(
+            _readable(rights, memory.reader, part, recent.after(self.index, part))
+            if is_known
+            else None
+            for part in self.parts
+        )
+        has_changed = any(part is None or part for part in parts)
+        return self.index + has_changed, Changed(index, cluster_id, parts)
+
+    def topics(self, reader: Reader) -> tuple[Topic, ...]:
+        return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
+
+
+#: The resource whose rules decide about the items of each part.
+_RESOURCES: Final = {
+    "prefix": "key",
+    "locks": "key",
+    "services": "service",
+    "nodes": "node",
+    "checks": "node",
+    "sessions": "session",
+}
+
+#: The most names that are checked one by one. Each takes some microseconds of the event loop.
+_CHECKED_MAX: Final = 1000
+
+
+def _readable(
+    rights: Rights, reader: Reader, part: Followed, names: tuple[bytes, ...] | None
+) -> tuple[bytes, ...] | None:
+    """The changed items that the token may read; None if the client must read the part again."""
+    resource = _RESOURCES.get(part.kind, part.kind)
+    if not names or rights.reads_all(resource):
+        return names
+    if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
+        return None
+    verdicts = [_may_read(rights, reader, resource, name) for name in names]
+    if None not in verdicts:
+        return tuple(compress(names, verdicts))
+    if part.name:  # the client has sent this name
+        return names if rights.allows(resource, part.name, "read") else ()
+    return None
+
+
+def _may_read(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
+    """None for a deleted node or service: rules go by its spelling, which is no longer known."""
+    if resource == "key" or rights.reads_all(resource):
+        return rights.allows(resource, name, "read")
+    if resource == "service":
+        service = next(instances_of(reader, name.decode()), None)
+        return None if service is None else may_read_service(rights, service)
+    node = get_node(reader, name.decode())
+    return None if node is None else rights.allows(resource, node.node, "read")
+
+
+def _topics_of(part: Followed) -> tuple[Topic, ...]:
+    """The topics that a blocking read of this part waits for."""
+    if part.kind == "key":
+        return (kv_topic(part.name),)
+    if part.kind == "prefix":
+        return (kv_prefix_topic(part.name),)
+    if part.name:
+        return tuple((kind, part.folded) for kind in TOPIC_KINDS[part.kind])
+    if part.kind in ("checks", "sessions"):
+        return (table_topic(part.kind),)
+    if part.kind == "locks":
+        return (LOCKS_TOPIC,)
+    return tuple(map(table_topic, ("nodes", "services", "checks")))
+
+
+#: The highest number of changes in one answer.
+LATEST_MAX: Final = 1000
+
+
+class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
+    """The last changes, latest first. Only changes since the answering server started are known."""
+
+    waits_for = (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))
+
+    limit: int
+
+    authorize = any_token
+    visible = unfiltered
+
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[LastChange]]:
+        return self.find_as(ALL_RIGHTS, memory, cluster_id)
+
+    def find_as(
+        self, rights: Rights, memory: StateMemory, cluster_id: str
+    ) -> tuple[int, list[LastChange]]:
+        readable = (
+            each
+            for each in islice(memory.recent.latest(), LATEST_MAX)
+            if _may_read(rights, memory.reader, each.kind, each.name)
+        )
+        found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
+        return max((change.index for change in found), default=0), found
