@@ -1,6 +1,6 @@
 """`Ready`: everything that a core wants done, in one value (R-1). A core has no other effects.
 
-`registry.raft.shell.driver` executes one `Ready` after another, in this order:
+`registry.raft.shell.loop` executes one `Ready` after another, in this order:
 
     send  now              (append requests may leave before our own disk is done, section 3)
     write hard_state, entries, snapshot     -- as one batch, then sync (group commit, R-11)

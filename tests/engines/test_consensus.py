@@ -86,7 +86,7 @@ async def test_a_paused_leader_is_fenced(cluster: LocalCluster) -> None:
     old = await cluster.leader()
     others = [each for each in cluster.alive if each is not old]
     with patch.object(old.driver._inbox, "receive"):
-        with patch.object(old.driver, "_step"):
+        with patch.object(old.driver._loop, "step"):
             await until(lambda: any(each.driver.is_leader for each in others), "a new leader")
             new = next(each for each in others if each.driver.is_leader)
             await new.server.write(KvSet(key=b"a", value=b"new"))

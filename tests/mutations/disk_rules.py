@@ -5,10 +5,10 @@ from registry.agent import identity
 from registry.agent.local import record_file
 from registry.agent.node import AgentNode
 from registry.membership.shell.files import PoolFiles
-from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.startup import CoreStartup
+from registry.raft.shell.transitions import Transitions
 from registry.server.readmission import Readmission
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.network import ServerNetwork
@@ -51,13 +51,13 @@ DISK_RULES = {
     ),
     "stranded-reads": Rule(
         "a leader whose disk hangs keeps its confirmed reads when it steps down",
-        [(RaftDriver._change_role, "self._reads.leadership_lost(self._core.leader_id)", "pass")],
+        [(Transitions.change_role, "self._reads.leadership_lost(core.leader_id)", "pass")],
         Seed(2, "--seconds 10 --servers 3 --engine raft --faults hanging_disk"),
     ),
     "deposed-sender": Rule(
         "a deposed leader goes on sending its snapshot, in the term of that moment",
         [
-            (RaftDriver._change_role, "self._compaction.leadership_lost()", "pass"),
+            (Transitions.change_role, "self._compaction.leadership_lost()", "pass"),
             (LeaderSnapshots._new_sending, "leadership.is_over", "False"),
             (LeaderSnapshots._new_sending, "leadership.term", "self._core.term"),
         ],

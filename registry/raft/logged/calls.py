@@ -40,7 +40,7 @@ _LOST = (
 
 
 class EngineCalls:
-    """Runs while one segment lasts. The driver calls `stepped` after each of its steps."""
+    """Runs while one segment lasts. The loop calls `stepped` after each of its steps."""
 
     def __init__(
         self, core: LoggedConsensus, parts: ShellParts, inbox: Inbox, health: EngineHealth
@@ -261,7 +261,7 @@ class EngineCalls:
     # -- waiting for the driver --------------------------------------------------------------
 
     async def _in_step(self, action: Callable[[], object]) -> None:
-        """Run `action` in the driver's next step, which counts the due ticks first."""
+        """Run `action` in the loop's next step, which counts the due ticks first."""
         done = asyncio.Event()
         self._inbox.submit(action)
         self._inbox.submit(done.set)

@@ -28,38 +28,59 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+
+import msgspec
 
 from registry.errors import Corrupt, StorageError
-from registry.raft.core import RaftCore
 from registry.raft.messages import AnyMessage, SnapshotMeta, SnapshotReply
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.leader_snapshots import LeaderSnapshots, throttled
 from registry.raft.shell.measuring import elapsed_ms
 from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.state import ShellState
 from registry.raft.shell.streaming import Receiving
 from registry.storage.store import Staged
 from registry.tasks import wait_despite_cancellation
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")
 
 
-class Compaction:
-    """One server's log compaction and snapshot transfers. Runs on the driver's event loop."""
+class ReceivedSnapshot(msgspec.Struct, frozen=True):
+    """A snapshot that is complete and durable on this disk."""
 
-    def __init__(
-        self,
-        parts: ShellParts,
-        inbox: Inbox,
-        core: Callable[[], RaftCore],
-        offer: Callable[[SnapshotMeta, str], None],
-    ) -> None:
-        """`core` returns the current core. `offer` passes a snapshot and its sender to it."""
-        self._offer = offer
+    meta: SnapshotMeta
+    sender: str
+
+
+def install_snapshot(parts: ShellParts, meta: SnapshotMeta, staged: Staged | None) -> None:
+    """Replace the log and the state with a snapshot that is complete on this disk (R-52).
+
+    At startup no data is staged, so the whole restore runs here and blocks.
+    """
+    log, machine = parts.log, parts.machine
+    log.begin_install(meta)
+    if staged is not None:
+        machine.install(staged)
+    else:
+        machine.restore(parts.snapshots.verified_chunks(meta))
+    if machine.applied_index != meta.index:
+        raise Corrupt(f"snapshot {meta.id} holds the state at index {machine.applied_index}")
+    log.finish_install(meta)
+    logger.info("installed a snapshot; node=%s index=%d", parts.server_id, meta.index)
+
+
+class Compaction:
+    """One server's log compaction and snapshot transfers. Runs on the event loop."""
+
+    def __init__(self, parts: ShellParts, state: ShellState, inbox: Inbox) -> None:
+        #: Published within a step of the loop. The subscriber passes the snapshot to the core.
+        self.received = Publisher[ReceivedSnapshot]()
         self._parts = parts
+        self._state = state
         self._inbox = inbox
-        self._core = core
         self._closing = False
         self._tasks: asyncio.TaskGroup | None = None
         #: The transfers of the current leadership; None if there are none.
@@ -69,7 +90,7 @@ class Compaction:
             parts.executor,
             self._acknowledge_chunk,
             self._snapshot_received,
-            is_needed=lambda meta: meta.index > self._core().commit_index,
+            is_needed=lambda meta: meta.index > self._state.core.commit_index,
         )
         #: The snapshot that the core may install next, with its staged data.
         self._prepared: tuple[SnapshotMeta, Staged] | None = None
@@ -104,7 +125,7 @@ class Compaction:
     def send_snapshots(self, peers: Sequence[str], role: RaftRole = RaftRole.LEADER) -> None:
         """Start snapshot transfers to `peers`, which need entries that the log no longer has.
         Does nothing unless this server has the `role`."""
-        core = self._core()
+        core = self._state.core
         if self._tasks is None or core.role is not role:
             return
         if self._sent is None or self._sent.leadership.is_over:
@@ -139,14 +160,14 @@ class Compaction:
         too_many = applied - base - kept >= settings.compaction_threshold_entries
         kept_bytes = settings.trailing_bytes if base else 0
         too_big = parts.log.bytes_held - kept_bytes >= settings.compaction_threshold_bytes
-        if not (too_many or too_big) or self._core().is_sealed:  # the driver cuts at a seal
+        if not (too_many or too_big) or self._state.core.is_sealed:  # a seal has its own cut
             return
         pins = self._sent.pins.values() if self._sent is not None else ()
         tail = parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
         target = min(applied, tail, *pins)
         if target > base:
             meta = parts.log.compact(target)
-            self._core().compacted(meta)
+            self._state.core.compacted(meta)
             logger.info("compacted the log; node=%s index=%d", parts.server_id, target)
 
     # -- receiving ---------------------------------------------------------------------------
@@ -157,8 +178,8 @@ class Compaction:
         reply = SnapshotReply(
             sender=self._parts.server_id,
             receiver=sender,
-            term=self._core().term,
-            cluster_id=self._core().config.cluster_id,
+            term=self._state.core.term,
+            cluster_id=self._state.core.config.cluster_id,
             snapshot_id=meta.id,
             offset=offset,
             refused=refused,
@@ -169,7 +190,7 @@ class Compaction:
         """Offer a complete and durable snapshot to the core, which installs it if needed."""
         began_s = time.perf_counter()
         prepared: Staged | None = None
-        if meta.index > self._core().commit_index:
+        if meta.index > self._state.core.commit_index:
             prepared = await asyncio.get_running_loop().run_in_executor(
                 self._parts.executor, self._prepare, meta
             )
@@ -179,7 +200,7 @@ class Compaction:
             # The core may have caught up meanwhile. If it still needs the snapshot, it calls
             # `install` within this same step.
             self._prepared = (meta, prepared) if prepared is not None else None
-            self._offer(meta, sender)
+            self.received.publish(ReceivedSnapshot(meta, sender))
             if not offered.done():
                 offered.set_result(None)
 
@@ -207,19 +228,8 @@ class Compaction:
             raise
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Replace the log and the state with a snapshot that is complete on this disk (R-52).
-
-        At startup no data is staged, so the whole restore runs here and blocks.
-        """
-        log, machine = self._parts.log, self._parts.machine
+        """Install a received snapshot, with the data that was staged for it."""
         prepared, self._prepared = self._prepared, None
-        log.begin_install(meta)
-        if prepared is not None and prepared[0] == meta:
-            machine.install(prepared[1])
-        else:
-            machine.restore(self._parts.snapshots.verified_chunks(meta))
-        if machine.applied_index != meta.index:
-            raise Corrupt(f"snapshot {meta.id} holds the state at index {machine.applied_index}")
-        log.finish_install(meta)
+        staged = prepared[1] if prepared is not None and prepared[0] == meta else None
+        install_snapshot(self._parts, meta, staged)
         self._installed = meta
-        logger.info("installed a snapshot; node=%s index=%d", self._parts.server_id, meta.index)

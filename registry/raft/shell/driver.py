@@ -1,80 +1,45 @@
-"""Drives one server's Raft core: passes requests and messages to it, and executes each `Ready`.
+"""The interface of one server's consensus: its requests, and its state.
 
-Life of a write on the leader:
-
-    propose ─> proposals ─> core.propose ─> Ready: entries ─> store.write (loop, unsynced)
-                                                                │ store.sync (its own thread)
-      meanwhile the next group gathers in the proposals         v
-    answer <─ machine.apply (one write) <─ Ready: committed <─ core.persisted(token)
-
-Input waits in `inbox` and `requests` for the next step. `group_commit` syncs the log; `disk`
-explains why the state needs no sync of its own (R-7). `compaction` cuts the log and handles
-snapshots, and `startup` creates the core.
-
-On a log engine the core is a `LoggedConsensus` (`registry.raft.logged`), which has the same inputs
-and the same `Ready`. A migration replaces the core between two steps. `segments` runs the calls to
-the engine.
+The constructor assembles the parts of the shell. A request waits in one of them until `loop` takes
+its next step.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import math
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from registry.background import in_background
-from registry.errors import NotLeader, Rejected, TimedOut, TooLarge, Unavailable
+from registry.errors import NotLeader, Rejected, TimedOut, TooLarge
 from registry.raft.core import RaftCore
-from registry.raft.membership import ConfigChange, Seal, voter_ids
-from registry.raft.messages import (
-    AnyMessage,
-    Configuration,
-    Entry,
-    EntryKind,
-    LogPosition,
-    SnapshotChunk,
-    SnapshotMeta,
-)
-from registry.raft.ready import RaftRole, Ready, RoleChange
+from registry.raft.membership import ConfigChange, Seal
+from registry.raft.messages import AnyMessage, Configuration, EntryKind, LogPosition
+from registry.raft.ready import RaftRole
+from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.freshness import Freshness
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
+from registry.raft.shell.loop import RaftLoop
 from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
 from registry.raft.shell.parts import Machine, OpenLog, ShellParts, Transport, open_no_log
-from registry.raft.shell.reports import (
-    NEVER_MS,
-    FollowerView,
-    follower_views,
-    statistics_block,
-)
-from registry.raft.shell.requests import Proposals, Waiters, WaitingReads, fail
+from registry.raft.shell.reports import FollowerView, follower_views, statistics_block
+from registry.raft.shell.requests import Proposals, WaitingReads
+from registry.raft.shell.segment_switch import SegmentSwitch
 from registry.raft.shell.segments import SegmentWork
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import FileSnapshots, MemorySnapshots
 from registry.raft.shell.startup import CoreStartup
+from registry.raft.shell.state import ShellState
 from registry.raft.shell.strays import StrayMessages
+from registry.raft.shell.transitions import Transitions
 from registry.storage.store import Store
-from registry.tasks import task_group
-from registry.values.publisher import Publisher
 from registry.values.recorder import NullRecorder, Recorder
 from registry.values.value_room import HOW_TO_RAISE
-
-logger = logging.getLogger("registry.raft")
-
-#: A step executes further `Ready`s only while it has written or applied fewer entries than this.
-#: That is one or two milliseconds of work. A request takes several iterations of the event loop,
-#: and each may have to wait for one such step.
-_STEP_ENTRIES = 64
-
-_LEADER = RaftRole.LEADER  # each request needs it, and members of an enum are slow to look up
 
 
 class RaftDriver:
@@ -106,298 +71,86 @@ class RaftDriver:
         another server.
         """
         settings = settings or RaftSettings()
-        #: Each change of role or leader, before any waiting request learns of it.
-        self.role_changes = Publisher[RoleChange]()
-        #: The cause when consensus has failed. The process must end then: `run` raises the same
-        #: error, but a hanging disk can delay that.
-        self.failures = Publisher[Exception]()
-        #: The configuration at the start, and each new one.
-        self.configurations = Publisher[Configuration]()
         self.server_id = server_id
         self._settings = settings
-        self._machine = machine
-        self._transport = transport
-        self._log = DiskLog(store)
+        self._log = log = DiskLog(store)
         snapshots = FileSnapshots(snapshot_directory) if snapshot_directory else MemorySnapshots()
         # Salted with the id: servers with equal seeds must not time out together.
         rng = random.Random(f"{server_id} {(rng or random.Random()).getrandbits(64)}")
         recorder = recorder or NullRecorder()
         parts = self._parts = ShellParts(
-            server_id,
-            store,
-            self._log,
-            machine,
-            snapshots,
-            transport,
-            settings,
-            rng,
-            open_log,
-            recorder,
+            server_id, store, log, machine, snapshots, transport, settings, rng, open_log, recorder
         )
-        self._startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
-        self._metrics = metrics = RaftMetrics(recorder, self._log.first_index)
-        self._inbox = Inbox(settings.messages_max)
-        self._compaction = Compaction(parts, self._inbox, lambda: self._core, self._offer)
-        self._commit = GroupCommit(parts, self._compaction, self._inbox.wake, metrics.time_sync)
-        #: Replaced while the server is blank, and for each new segment of the log.
-        self._core: RaftCore = self._startup.recover(self._compaction.install)
-        self._ticks = Ticks(settings, clock, self._inbox.wake)
-        self._clock = self._ticks.clock
-        # Each read asks for one of these two times. They are kept until the core changes.
-        self._has_lease_until_s = -math.inf
-        self._contact_at_s: float | None = None
-        self._proposals = Proposals(settings, self._inbox.wake, metrics)
-        self._reads = WaitingReads()
-        self._strays = StrayMessages(parts, self._compaction, self._clock)
-        self._segments = SegmentWork(parts, self._inbox)
-        self.engine_health = self._segments.health
-        self._is_running = False
-        #: False also while a new cluster waits for its engine: Raft's leader is not shown then.
-        self._is_serving = False
-        self._has_ended = False
-        self._leader_changed = Waiters()
-        self._leadership_ended = Waiters()
-        self._configuration_changed = Waiters()
-        self._published_configuration: Configuration | None = None
-        self._tasks: asyncio.TaskGroup | None = None
-        #: Committed entries that wait until the first of them is prepared.
-        self._held_back: list[Entry] = []
-
-    # -- the loop ----------------------------------------------------------------------------
+        self._startup = startup = CoreStartup(parts, reuses_id=reuses_id, born_at=born_at)
+        self._state = state = ShellState(startup.recover())
+        self._metrics = metrics = RaftMetrics(recorder, log.first_index)
+        self._inbox = inbox = Inbox(settings.messages_max)
+        ticks = Ticks(settings, clock, inbox.wake)
+        self._freshness = Freshness(state, ticks, inbox.wake)
+        self._proposals = proposals = Proposals(settings, inbox.wake, metrics)
+        self._reads = reads = WaitingReads()
+        applier = Applier(state, machine, inbox, proposals, reads, metrics)
+        compaction = Compaction(parts, state, inbox)
+        self._commit = commit = GroupCommit(parts, compaction, inbox.wake, metrics.time_sync)
+        self._segments = segments = SegmentWork(parts, inbox, self.change_configuration)
+        self._transitions = transitions = Transitions(
+            state, transport, proposals, reads, compaction, segments, metrics
+        )
+        switch = SegmentSwitch(
+            state,
+            log=log,
+            inbox=inbox,
+            startup=startup,
+            commit=commit,
+            applier=applier,
+            compaction=compaction,
+            segments=segments,
+            strays=StrayMessages(parts, compaction, ticks.clock),
+            transitions=transitions,
+        )
+        self._loop = RaftLoop(
+            state=state,
+            inbox=inbox,
+            ticks=ticks,
+            proposals=proposals,
+            reads=reads,
+            transport=transport,
+            commit=commit,
+            applier=applier,
+            compaction=compaction,
+            segments=segments,
+            switch=switch,
+            transitions=transitions,
+            freshness=self._freshness,
+            metrics=metrics,
+            followers=self.followers,
+        )
+        #: Each change of role or leader, before any waiting request learns of it.
+        self.role_changes = transitions.role_changes
+        #: The configuration at the start, and each new one.
+        self.configurations = transitions.configurations
+        #: The cause when consensus has failed. The process must end then: `run` raises the same
+        #: error, but a hanging disk can delay that.
+        self.failures = transitions.failures
+        self.engine_health = segments.health
 
     async def run(self) -> None:
         """Drive the core until cancelled. Raises the error of a failed write or sync.
 
         After it returns, this server is no leader, and all requests raise `NotLeader`.
         """
-        try:
-            async with task_group() as tasks:
-                try:
-                    self._begin(tasks)
-                    while True:
-                        await self._inbox.wait()
-                        self._step()
-                finally:
-                    self._fail_all_requests()
-        except Exception as cause:
-            self._report_failure(cause)
-            raise
-        finally:
-            # Last, because a hanging disk delays these calls.
-            await self._compaction.end()
-            await self._commit.end()
+        await self._loop.run()
 
-    def _begin(self, tasks: asyncio.TaskGroup) -> None:
-        self._is_running = True
-        self._is_serving = not self._segments.is_founding
-        self._tasks = tasks
-        self._commit.begin()
-        self._compaction.begin(tasks)
-        self._segments.begin(tasks, self._core)
-        if voter_ids(self.configuration) == (self.server_id,):
-            # No other server can lead, so there is no reason to wait for the timeout.
-            self._core.campaign()
-        self._inbox.wake()
-
-    def _fail_all_requests(self) -> None:
-        """Mark the loop as ended, and fail all waiting requests."""
-        self._is_running, self._is_serving, self._has_ended = False, False, True
-        self._ticks.sleep(None)
-        self._forget_times()
-        self._proposals.end()
-        self._reads.end()
-        for waiters in (self._leadership_ended, self._leader_changed, self._configuration_changed):
-            waiters.refuse(None)
-
-    def _report_failure(self, cause: Exception) -> None:
-        self.failures.publish(cause)
-        core = self._core
-        if core.role is RaftRole.LEADER:
-            # The core is stopped, but the leader's tasks in other modules must end too.
-            self.role_changes.publish(
-                RoleChange(RaftRole.FOLLOWER, core.term, "", "consensus has ended")
-            )
-
-    def _step(self) -> None:
-        """Pass the collected input to the core, then execute its `Ready`s until none is left or the
-        step has handled enough entries.
-
-        A follower that catches up has thousands of entries to write and apply. It does so in steps
-        of a few milliseconds, and handles messages in between.
-        """
-        self._forget_times()
-        self._ticks.start()
-        self._ticks.advance(self._core)
-        self._commit.settle(self._core)
-        for message in self._inbox.take_messages(_STEP_ENTRIES):
-            self._deliver(message)
-        for request in self._inbox.take_requests():
-            request()
-        core = self._core
-        self._proposals.append_to(
-            core, is_syncing=not (self._segments.calls or self._commit.is_idle)
-        )
-        self._reads.begin(core)
-        entries = 0
-        while core.has_ready():
-            if entries >= _STEP_ENTRIES:
-                self._inbox.wake()
-                break
-            ready = core.ready()
-            entries += len(ready.entries) + len(ready.committed)
-            self._execute(ready)
-        if core.is_sealed:
-            self._cut_at_seal()
-        if self._segments.calls is not None:
-            self._segments.calls.stepped()
-        self._publish_configuration()
-        self._metrics.stepped(self.followers)
-        self._ticks.sleep(self._core.ticks_to_work())
-        self._forget_times()  # a callback may have asked in the middle of the step
-
-    def _forget_times(self) -> None:
-        self._has_lease_until_s, self._contact_at_s = -math.inf, None
-
-    def _deliver(self, message: AnyMessage) -> None:
-        core = self._core
-        if not core.config.segment.has_term(message.term):
-            self._strays.handle(message, core)
-            if self._commit.is_idle and self._startup.join_survivor(message, core):
-                self._enter_segment()
-            return
-        if isinstance(message, SnapshotChunk):
-            # The core validates the sender and resets its timers; it does not need the data.
-            core.receive(msgspec.structs.replace(message, data=b""))
-            is_leader = message.sender == core.leader_id and message.term == core.term
-            if is_leader and message.receiver == core.config.id:
-                self._compaction.receiving.accept(message)
-            return
-        core.receive(message)
-        self._compaction.observe(message)
-
-    def _execute(self, ready: Ready) -> None:
-        """Execute one `Ready`, in the order that `registry.raft.ready` documents."""
-        if ready.role_change is not None:
-            self._change_role(ready.role_change)
-        if ready.now:
-            self._transport.send(ready.now)
-        self._commit.write(ready, self._core)
-        if ready.entries:
-            self._metrics.entry_times.written(ready.entries[0].index, time.perf_counter())
-        if ready.snapshots_wanted:
-            self._compaction.send_snapshots(ready.snapshots_wanted)
-        if ready.committed:
-            self._apply(ready.committed)
-        self._reads.settle(ready, self._core)
-
-    def _apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries. An entry that takes long is first prepared in a thread; it and
-        all later entries wait for that, while replication continues."""
-        if self._held_back:
-            self._held_back += entries
-            return
-        at = self._machine.first_slow_entry(entries)
-        if at:
-            self._apply_now(entries[:at])
-        if at < len(entries):
-            assert self._tasks is not None, "the loop is running"
-            self._held_back += entries[at:]
-            self._tasks.create_task(self._prepare(entries[at]), name="raft-preparation")
-
-    def _apply_now(self, entries: Sequence[Entry]) -> None:
-        committed_s = time.perf_counter()
-        results = self._machine.apply(entries)
-        self._metrics.applied(len(entries), elapsed_ms(committed_s))
-        self._core.applied(entries[-1].index)
-        self._proposals.answer(entries, results, self._core.leader_id, committed_s)
-
-    async def _prepare(self, entry: Entry) -> None:
-        if (work := self._machine.preparation(entry)) is not None:
-            await in_background(work)
-        self._inbox.submit(self._apply_held_back)
-
-    def _apply_held_back(self) -> None:
-        """Apply the prepared entry, then the entries that waited for it."""
-        entries, self._held_back = self._held_back, []
-        self._apply_now(entries[:1])
-        if len(entries) > 1:
-            self._apply(entries[1:])
-        self._reads.wake(self._core)
-
-    def _change_role(self, change: RoleChange) -> None:
-        logger.info(
-            "raft role is %s: %s; node=%s term=%d leader=%s",
-            change.role.value,
-            change.reason,
-            self._core.config.id,
-            change.term,
-            change.leader_id or "unknown",
-        )
-        self._metrics.role_changed(change.role, change.reason)
-        # The leader's other tasks stop before any request learns that leadership is lost (R-68).
-        if not self._segments.is_founding:
-            self.role_changes.publish(change)
-        elif change.role is RaftRole.LEADER:
-            self._segments.found(self._core, self.change_configuration)
-        self._leader_changed.resolve()
-        if change.role is not RaftRole.LEADER:
-            lost = "leadership was lost before the command was committed"
-            self._proposals.fail_appended(self.outage or lost)
-            self._reads.leadership_lost(self._core.leader_id)
-            self._leadership_ended.resolve()
-            self._compaction.leadership_lost()
-
-    def _publish_configuration(self) -> None:
-        configuration = self._core.configuration
-        if configuration is not self._published_configuration:
-            self._published_configuration = configuration
-            self._is_serving = not self._segments.is_founding
-            self._transport.set_peers(configuration)
-            self.configurations.publish(configuration)
-            self._configuration_changed.resolve()
-
-    # -- segments ----------------------------------------------------------------------------
-
-    def _cut_at_seal(self) -> None:
-        """Enter the next segment, once the seal is applied and the old core's writes are done."""
-        configuration = self._core.configuration
-        seal = configuration.segment.seal
-        if self._core.applied_index == seal.index and self._commit.is_idle:
-            name = f"{seal.term}-{seal.index}"
-            self._log.finish_install(SnapshotMeta(name, seal.index, seal.term, configuration))
-            self._enter_segment()
-
-    def _offer(self, meta: SnapshotMeta, sender: str) -> None:
-        """Pass a complete snapshot to the core. One of a later segment needs a new core first."""
-        if meta.configuration.segment.number > self._log.segment.number:
-            if self._held_back or not self._commit.is_idle or meta.index <= self.commit_index:
-                return  # the leader sends it again if necessary
-            self._commit.install(meta)
-            self._enter_segment()
-        self._core.snapshot_received(meta, sender)
-
-    def _enter_segment(self) -> None:
-        core = self._core = self._startup.successor(self._core)
-        self._segments.enter(core)
-        reason = f"the log continues on {core.config.segment.engine or 'raft'}"
-        self._change_role(RoleChange(RaftRole.FOLLOWER, core.term, "", reason))
-        self._published_configuration = None
-        self._publish_configuration()
-        for server in core.configuration.servers:
-            if server.id != self.server_id:
-                self._strays.announce(core, server.id)
-        for message in self._strays.take_early():
-            self._inbox.receive(message)
+    # -- log engines -------------------------------------------------------------------------
 
     def reopen_log(self) -> None:
         """Connect to the log engine anew, because its settings or certificates may have changed."""
-        if self._segments.calls is not None:
-            self._segments.calls.reloaded.set()
+        self._segments.reopen()
 
     async def prepare_seal(self, engine: str) -> Seal:
         """Create a log in this engine ("": Raft), and return the change that moves the cluster
         there, for `change_configuration`. Raises `EngineUnavailable`."""
-        return await self._segments.prepare_seal(self._core, engine)
+        return await self._segments.prepare_seal(self._state.core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
         """Raise `EngineUnavailable` unless this server can read the log that the seal names."""
@@ -422,15 +175,15 @@ class RaftDriver:
 
     def submit(self, data: bytes, kind: EntryKind = EntryKind.COMMAND) -> asyncio.Future[Any]:
         """Like `propose`, but queues the entry at once and returns the future of its result."""
-        if len(data) > self._core.config.max_entry_bytes:
+        if len(data) > self._state.core.config.max_entry_bytes:
             self.validate_size(len(data))
-        if not self.is_leader:
+        if not self._state.is_leader:
             raise NotLeader(self.leader_id or None)
         return self._proposals.add(data, kind)
 
     def validate_size(self, size: int) -> None:
         """Raise `TooLarge` if this server proposes no command of this size (R-69)."""
-        config = self._core.config
+        config = self._state.core.config
         if size > (limit := config.max_entry_bytes):
             engine = config.segment.engine
             hint = f"the log engine {engine} holds no more" if engine else HOW_TO_RAISE
@@ -442,20 +195,7 @@ class RaftDriver:
 
     def try_lease_read(self) -> bool:
         """Whether the applied state may answer a default read now, under the lease (R-36)."""
-        if self._clock() < self._has_lease_until_s:
-            return True
-        if not self.is_leader:
-            return False
-        core = self._core
-        # The driver may have slept, or the process was paused. Count the missed ticks, or an
-        # expired lease would still look valid.
-        if self._ticks.advance(core):
-            self._inbox.wake()
-        index = core.lease_read_index()
-        if index is None or index > core.applied_index:
-            return False
-        self._has_lease_until_s = self._ticks.next_at_s  # only a tick or a step can end it
-        return True
+        return self._freshness.has_lease()
 
     async def read_barrier(self, consistent: bool = False) -> None:
         """Return once the applied state may answer a read: under the lease, or after a heartbeat
@@ -467,7 +207,7 @@ class RaftDriver:
 
     def begin_read(self, consistent: bool = True) -> asyncio.Future[None]:
         """Like `read_barrier`, for a caller without a task."""
-        if not self._is_serving:
+        if not self._state.is_serving:
             raise NotLeader(None)
         self._inbox.wake()
         read = self._reads.add(consistent=consistent)
@@ -483,7 +223,7 @@ class RaftDriver:
         """
 
         def append(future: asyncio.Future[Any]) -> None:
-            term, index = self._core.propose_configuration(change)
+            term, index = self._state.core.propose_configuration(change)
             self._proposals.expect(term, index, future)
 
         await self._request(append)
@@ -508,7 +248,7 @@ class RaftDriver:
 
         def begin(future: asyncio.Future[Any]) -> None:
             self._startup.trust_copy(position)
-            self._core.take_part(term, position)
+            self._state.core.take_part(term, position)
             future.set_result(None)
 
         await self._request(begin)
@@ -520,14 +260,14 @@ class RaftDriver:
         def begin(future: asyncio.Future[Any]) -> None:
             if not self.is_blank:
                 raise Rejected("this server already holds Raft state")
-            self._core = new_core()
+            self._state.core = new_core()
             future.set_result(None)
 
         await self._request(begin)
 
     def campaign(self) -> None:
         """Start an election now instead of at the timeout, unless a leader is known."""
-        self._inbox.submit(lambda: None if self.leader_id else self._core.campaign())
+        self._inbox.submit(lambda: None if self.leader_id else self._state.core.campaign())
 
     async def transfer(self, target: str | None = None) -> None:
         """Transfer leadership to `target`, or to the most up-to-date voter if None (R-47).
@@ -537,8 +277,8 @@ class RaftDriver:
         """
 
         def begin(future: asyncio.Future[Any]) -> None:
-            self._core.transfer(target)
-            self._leadership_ended.append(future)
+            self._state.core.transfer(target)
+            self._transitions.leadership_ended.append(future)
 
         # Half a timeout longer than the core's own limit, so that the core gives up first.
         limit_s = 1.5 * self._settings.election_timeout_ms / 1000
@@ -554,17 +294,11 @@ class RaftDriver:
         Yields to other tasks at least once, so that a loop of this and `propose` cannot block them.
         Raises `NotLeader` once `run` has ended.
         """
-        await asyncio.sleep(0)
-        while not self.leader_id:
-            if self._has_ended:
-                raise NotLeader(None)
-            await self._leader_changed.join()
-        return self.leader_id
+        return await self._transitions.wait_for_leader()
 
     async def wait_until_removed(self) -> None:
         """Return once the configuration in force here no longer lists this server."""
-        while any(server.id == self.server_id for server in self.configuration.servers):
-            await self._configuration_changed.join()
+        await self._transitions.wait_until_removed(self.server_id)
 
     def receive(self, message: AnyMessage) -> None:
         """Queue a message from a peer. It is dropped if the queue is full (R-5)."""
@@ -572,86 +306,70 @@ class RaftDriver:
 
     def unreachable(self, peer: str) -> None:
         """Report that the transport lost its connection to `peer`."""
-        self._inbox.submit(lambda: self._core.unreachable(peer))
+        self._inbox.submit(lambda: self._state.core.unreachable(peer))
 
     def gone(self, peer: str) -> None:
         """Report that the process of `peer` has ended, as far as the network shows."""
-        self._inbox.submit(lambda: self._core.gone(peer))
+        self._inbox.submit(lambda: self._state.core.gone(peer))
 
-    async def _request(self, begin: Callable[[asyncio.Future[Any]], None]) -> Any:
-        """Run `begin(future)` in the loop's next step and return the future's result. Errors that
-        `begin` raises are raised here."""
-        self._validate_running()
-        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-
-        def attempt() -> None:
-            if future.done():
-                return  # the caller was cancelled before the step
-            try:
-                begin(future)
-            except (Rejected, Unavailable) as error:
-                fail(future, error)
-
-        self._inbox.submit(attempt)
-        return await future
-
-    def _validate_running(self) -> None:
-        if not self._is_running:
+    async def _request(self, begin: Callable[[asyncio.Future[Any]], None]) -> None:
+        if not self._state.is_running:
             raise NotLeader(None)
+        await self._inbox.call(begin)
 
     # -- state -------------------------------------------------------------------------------
 
     @property
     def term(self) -> int:
-        return self._core.term
+        return self._state.core.term
 
     @property
     def role(self) -> RaftRole:
         """This server's role; FOLLOWER if its consensus is not running."""
-        return self._core.role if self._is_serving else RaftRole.FOLLOWER
+        return self._state.role
 
     @property
     def is_leader(self) -> bool:
-        return self._is_serving and self._core.role is _LEADER
+        return self._state.is_leader
 
     @property
     def leader_id(self) -> str:
         """The leader's id as this server knows it, or "" if unknown or not running."""
-        return (self._core.leader_id or "") if self._is_serving else ""
+        return self._state.leader_id
 
     @property
     def commit_index(self) -> int:
-        return self._core.commit_index
+        return self._state.core.commit_index
 
     @property
     def applied_index(self) -> int:
-        return self._core.applied_index
+        return self._state.core.applied_index
 
     @property
     def last_index(self) -> int:
-        return self._core.last_index
+        return self._state.core.last_index
 
     @property
     def last_term(self) -> int:
-        return self._core.last_term
+        return self._state.core.last_term
 
     @property
     def configuration(self) -> Configuration:
-        return self._core.configuration
+        return self._state.core.configuration
 
     @property
     def is_configuration_committed(self) -> bool:
         """Whether this server knows that the configuration in force is committed."""
-        return self._core.committed_configuration_index == self.configuration.index
+        return self._state.core.committed_configuration_index == self.configuration.index
 
     @property
     def cluster_id(self) -> str:
-        return self._core.config.cluster_id
+        return self._state.core.config.cluster_id
 
     @property
     def is_silent(self) -> bool:
         """Whether this server ignores all messages until `take_part` is called."""
-        return self._core.is_silent
+        return self._state.core.is_silent
 
     @property
     def commit_position(self) -> LogPosition:
@@ -661,30 +379,23 @@ class RaftDriver:
     @property
     def durable_position(self) -> LogPosition:
         """Term and index of the last entry that is durable here."""
-        index = self._core.durable_index
+        index = self._state.core.durable_index
         return LogPosition(self._log.term(index) or 0, index)
 
     @property
     def is_blank(self) -> bool:
         """Whether this server was never part of a cluster: no log, snapshot or vote (R-55)."""
-        core = self._core
+        core = self._state.core
         return self._log.is_empty and self._commit.is_idle and not (core.term or core.last_index)
 
     def followers(self) -> dict[str, FollowerView]:
         """The leader's view of each peer in the configuration; empty on other servers."""
-        return follower_views(self._core, self._log, self._settings.tick_ms)
+        return follower_views(self._state.core, self._log, self._settings.tick_ms)
 
     def last_contact_ms(self) -> int:
         """Milliseconds since the last message from a leader: 0 on the leader itself, `NEVER_MS` if
         there was none since the start."""
-        if self._contact_at_s is None:
-            if self.is_leader:
-                return 0
-            ticks = self._core.last_contact_ticks
-            if ticks is None or not self._is_running:
-                return NEVER_MS
-            self._contact_at_s = self._ticks.time_of(ticks)
-        return int((self._clock() - self._contact_at_s) * 1000)
+        return self._freshness.last_contact_ms()
 
     def set_gauges(self) -> None:
         """Bring the recorder's gauges up to date. An idle server takes no step that could."""
@@ -692,6 +403,6 @@ class RaftDriver:
 
     def statistics(self) -> dict[str, str]:
         """The block "raft" of the agent's `Stats`, with the keys that the HTTP API uses."""
-        block = statistics_block(self._core, self._log, self.role, self.last_contact_ms())
+        block = statistics_block(self._state.core, self._log, self.role, self.last_contact_ms())
         block.update(messages_dropped=str(self._inbox.dropped), syncs=str(self._commit.syncs))
         return dict(sorted(block.items()))

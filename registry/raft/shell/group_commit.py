@@ -52,7 +52,7 @@ class GroupCommit:
     """Queue of one server's written `Ready`s that are not durable yet.
 
     The syncs run in a thread of their own, so that the event loop never waits for a disk.
-    `wake` schedules the driver's next step, which must call `settle`. `time_sync` receives the
+    `wake` schedules the loop's next step, which must call `settle`. `time_sync` receives the
     milliseconds of each sync.
     """
 

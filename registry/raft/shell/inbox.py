@@ -1,4 +1,4 @@
-"""The input that waits for the driver's next step: ticks of the clock, messages and requests.
+"""The input that waits for the loop's next step: ticks of the clock, messages and requests.
 
 The core receives messages and requests only within a step, never inside a callback.
 
@@ -6,7 +6,7 @@ All due ticks are counted before any other input, so that the core never takes a
 recent one. After a gap of many ticks (the process or the machine was paused) the core ends its
 leases before it answers any read (R-37).
 
-Ticks are counted, not awaited: one timer wakes the driver at the first tick that has work.
+Ticks are counted, not awaited: one timer wakes the loop at the first tick that has work.
 """
 
 from __future__ import annotations
@@ -18,9 +18,12 @@ import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
+from registry.errors import Rejected, Unavailable
 from registry.raft.core import RaftCore
 from registry.raft.messages import AnyMessage, AppendRequest
+from registry.raft.shell.requests import fail
 from registry.raft.shell.settings import RaftSettings
 
 logger = logging.getLogger("registry.raft")
@@ -66,6 +69,22 @@ class Inbox:
         """Schedule `request` for the next step."""
         self._requests.append(request)
         self.wake()
+
+    async def call(self, begin: Callable[[asyncio.Future[Any]], None]) -> None:
+        """Run `begin(future)` in the next step, and wait for the future. If `begin` raises
+        `Rejected` or `Unavailable`, the error is raised here."""
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+        def attempt() -> None:
+            if future.done():
+                return  # the caller was cancelled before the step
+            try:
+                begin(future)
+            except (Rejected, Unavailable) as error:
+                fail(future, error)
+
+        self.submit(attempt)
+        await future
 
     def wake(self) -> None:
         """Schedule the next step."""

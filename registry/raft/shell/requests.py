@@ -83,7 +83,7 @@ class Proposals:
     def __init__(
         self, settings: RaftSettings, wake: Callable[[], None], metrics: RaftMetrics
     ) -> None:
-        """`wake` schedules the driver's next step, which must call `append_to`."""
+        """`wake` schedules the loop's next step, which must call `append_to`."""
         self._settings = settings
         self._wake = wake
         self._metrics = metrics

@@ -1,29 +1,28 @@
-"""The driver's work with log engines: it starts and ends the calls that belong to each segment.
-
-The imports of `registry.raft.logged` are late, because most clusters never leave Raft.
-"""
+"""The work with log engines: starts and ends the calls that belong to each segment."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING
 
 from registry.raft.core import RaftCore
+from registry.raft.logged.calls import EngineCalls
+from registry.raft.logged.core import LoggedConsensus
+from registry.raft.logged.migration import create_log, found_on_engine, validate_log
 from registry.raft.membership import Seal
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 
-if TYPE_CHECKING:
-    from registry.raft.logged.calls import EngineCalls
-
 
 class SegmentWork:
     """Owns at most one task, which founds the cluster on an engine or follows one."""
 
-    def __init__(self, parts: ShellParts, inbox: Inbox) -> None:
-        self._parts, self._inbox = parts, inbox
+    def __init__(
+        self, parts: ShellParts, inbox: Inbox, append: Callable[[Seal], Awaitable[None]]
+    ) -> None:
+        """`append` proposes a seal, and returns once it is committed."""
+        self._parts, self._inbox, self._append = parts, inbox, append
         self.health = EngineHealth()
         self.calls: EngineCalls | None = None  # None under Raft
         self._tasks: asyncio.TaskGroup | None = None
@@ -52,18 +51,21 @@ class SegmentWork:
         self.health.succeeded()
         self.calls = None
         if core.config.segment.name:
-            from registry.raft.logged.calls import EngineCalls
-            from registry.raft.logged.core import LoggedConsensus
-
             assert isinstance(core, LoggedConsensus)
             self.calls = EngineCalls(core, self._parts, self._inbox, self.health)
         self._replace_task(self.calls.run() if self.calls else None)
 
-    def found(self, core: RaftCore, append: Callable[[Seal], Awaitable[None]]) -> None:
-        """Start to move a new cluster to its engine. This server has won the Raft election."""
-        from registry.raft.logged.migration import found_on_engine
+    def stepped(self) -> None:
+        if self.calls is not None:
+            self.calls.stepped()
 
-        self._replace_task(found_on_engine(self._parts, core, self.health, append))
+    def reopen(self) -> None:
+        if self.calls is not None:
+            self.calls.reloaded.set()
+
+    def found(self, core: RaftCore) -> None:
+        """Start to move a new cluster to its engine. This server has won the Raft election."""
+        self._replace_task(found_on_engine(self._parts, core, self.health, self._append))
 
     def _replace_task(self, work: Coroutine[None, None, None] | None) -> None:
         assert self._tasks is not None, "the loop is running"
@@ -72,14 +74,10 @@ class SegmentWork:
         self._task = self._tasks.create_task(work, name="log-engine") if work else None
 
     async def prepare_seal(self, core: RaftCore, engine: str) -> Seal:
-        from registry.raft.logged.migration import create_log
-
         if not engine:
             return Seal(based_on=core.configuration.index)
         return await create_log(self._parts, core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
-        from registry.raft.logged.migration import validate_log
-
         if seal.engine:
             await validate_log(self._parts, seal)

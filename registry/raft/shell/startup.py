@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from registry.errors import DamagedStore
 from registry.raft.config import RaftConfig
 from registry.raft.core import RaftCore
+from registry.raft.logged.core import LoggedConsensus
 from registry.raft.membership import new_cluster_id, voter_ids
 from registry.raft.messages import (
     TERMS_PER_SEGMENT,
@@ -19,8 +19,8 @@ from registry.raft.messages import (
     LogPosition,
     Sealed,
     Segment,
-    SnapshotMeta,
 )
+from registry.raft.shell.compaction import install_snapshot
 from registry.raft.shell.disk import RECOVERED, ServerIdentity, TrustedStart
 from registry.raft.shell.parts import ShellParts
 from registry.values.value_room import USUAL
@@ -55,14 +55,14 @@ class CoreStartup:
         self._cluster_id = self._log.identity.cluster_id if self._log.identity else ""
         self._log.establish(ServerIdentity(parts.server_id, self._cluster_id))
 
-    def recover(self, install: Callable[[SnapshotMeta], None]) -> RaftCore:
+    def recover(self) -> RaftCore:
         """Create the core from the stored state. Completes an interrupted installation first.
 
         Raises `Corrupt` if log and state are inconsistent.
         """
         if (meta := self._log.pending_install) is not None:
             logger.warning("finishing the installation of snapshot %s after a restart", meta.id)
-            install(meta)
+            install_snapshot(self._parts, meta, staged=None)
         self._raise_term()
         is_silent = self._may_have_forgotten()
         if not is_silent:
@@ -155,11 +155,7 @@ class CoreStartup:
             else settings.entry_bytes_max,
             max_apply_bytes=_APPLY_BYTES,
         )
-        kind = RaftCore
-        if config.segment.name:
-            from registry.raft.logged.core import LoggedConsensus  # late: most clusters use Raft
-
-            kind = LoggedConsensus
+        kind = LoggedConsensus if config.segment.name else RaftCore
         return kind(
             config,
             self._log,

@@ -152,9 +152,10 @@ class Agent(Host):
 
     def observe(self, driver: Any) -> None:
         """Call the checks after these methods."""
-        self.driver, machine, checks = driver, driver._machine, self.cluster.checks
-        apply_now, change_role, install = driver._apply_now, driver._change_role, machine.install
-        send = driver._transport.send
+        self.driver, machine, checks = driver, driver._parts.machine, self.cluster.checks
+        loop = driver._loop
+        apply_now, change_role = loop.applier._apply_now, loop.transitions.change_role
+        send, install = loop.transport.send, machine.install
 
         def sent(messages: Sequence[AnyMessage]) -> None:
             for check in checks:
@@ -180,14 +181,14 @@ class Agent(Host):
             install(prepared)
             self.scheduler.note("snapshot installed", self.name)
 
-        driver._transport.send = sent
-        driver._apply_now, driver._change_role, machine.install = applied, role_changed, installed
+        loop.applier._apply_now, loop.transitions.change_role = applied, role_changed
+        loop.transport.send, machine.install = sent, installed
         self._observe_core(driver)
 
     def _observe_core(self, driver: Any) -> None:
         self._driver_process = process = self.process
-        step, save, checks = driver._step, driver._log.save, self.cluster.checks
-        core, state = driver._core, core_state(driver)
+        step, save, checks = driver._loop.step, driver._log.save, self.cluster.checks
+        core, state = driver._state.core, core_state(driver)
         last_mark: object = None
 
         def saved(hard_state: HardState | None, entries: Sequence[Entry]) -> None:
@@ -200,7 +201,7 @@ class Agent(Host):
         def stepped() -> None:
             nonlocal core, state, last_mark
             step()
-            new, log = driver._core, driver._core._log
+            new, log = driver._state.core, driver._state.core._log
             # Most steps only handle a heartbeat, and must stay cheap.
             positions = log.last_index, log.last_term, log.commit_index, log.applied_index
             mark = new, new._role, new._replica.hard_state, positions
@@ -210,7 +211,7 @@ class Agent(Host):
                     check.stepped(self, before, state)
                 core, last_mark = new, mark
 
-        driver._step, driver._log.save = stepped, saved
+        driver._loop.step, driver._log.save = stepped, saved
 
     def observe_duties(self, server: Any) -> None:
         """Call the checks before the proposals of a leader."""

@@ -24,7 +24,7 @@ class CoreState(NamedTuple):
 
 
 def core_state(driver: RaftDriver) -> CoreState:
-    core, log = driver._core, driver._core._log
+    core, log = driver._state.core, driver._state.core._log
     return CoreState(
         core.term,
         core.role is RaftRole.LEADER,
@@ -38,14 +38,14 @@ def core_state(driver: RaftDriver) -> CoreState:
 
 
 def is_on_raft(driver: RaftDriver) -> bool:
-    return not driver._core.config.segment.name
+    return not driver._state.core.config.segment.name
 
 
 def has_lease(driver: RaftDriver, clock_s: float) -> bool:
     """Whether the core has a lease at this time of its own clock, even if its process is paused."""
-    replica, late_s = driver._core._replica, clock_s - driver._ticks.next_at_s
-    due_ticks = 0 if late_s < 0 else 1 + int(late_s / driver._ticks._tick_s)
+    replica, late_s = driver._state.core._replica, clock_s - driver._loop.ticks.next_at_s
+    due_ticks = 0 if late_s < 0 else 1 + int(late_s / driver._loop.ticks._tick_s)
     replica.now += due_ticks
-    index = driver._core.lease_read_index()
+    index = driver._state.core.lease_read_index()
     replica.now -= due_ticks
     return index is not None

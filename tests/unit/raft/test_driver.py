@@ -469,7 +469,7 @@ class TestOneServer:
         async with running(driver), asyncio.timeout(5):
             await driver.wait_for_leader()
             await driver.barrier()
-            assert driver._ticks._timer is None
+            assert driver._loop.ticks._timer is None
             now[0] += 30
             assert driver.try_lease_read()
             await driver.barrier()
@@ -592,7 +592,7 @@ async def led_by_a(trio: Trio, now: list[float]) -> AsyncIterator[RaftDriver]:
         for _ in range(STEADY.sticky_ticks):  # after a start, servers give no votes for this long
             now[0] += STEADY.tick_ms / 1000 + 1e-9
             for driver in trio.drivers.values():
-                driver._step()
+                driver._loop.step()
         leader.campaign()
         await until(lambda: all(each.leader_id == "a" for each in trio.drivers.values()))
         await leader.barrier()
@@ -604,7 +604,7 @@ class TestThreeServers:
     async def test_a_lease_ends_in_time_without_a_step(self, trio: Trio, seed: int) -> None:
         now, rng = [100.0], random.Random(seed)
         async with led_by_a(trio, now) as leader:
-            ends_s = now[0] + leader._core.config.lease_ticks * STEADY.tick_ms / 1000
+            ends_s = now[0] + leader._state.core.config.lease_ticks * STEADY.tick_ms / 1000
             while now[0] < ends_s + 0.1:
                 assert leader.try_lease_read() == (now[0] < ends_s)
                 now[0] += rng.uniform(0, 0.01 * (1 + seed**2))
@@ -620,11 +620,11 @@ class TestThreeServers:
         async with led_by_a(trio, now) as leader:
             follower = trio.drivers["b"]
             trio.network.isolate("b")
-            follower._step()
+            follower._loop.step()
             assert (leader.try_lease_read(), follower.last_contact_ms()) == (True, 0)
             now[0] += 30
             assert (leader.try_lease_read(), follower.last_contact_ms()) == (False, 30_000)
-            follower._step()
+            follower._loop.step()
             assert (follower.leader_id, follower.last_contact_ms()) == ("a", 30_000)
             trio.network.heal()
             await leader.read_barrier(consistent=True)
@@ -639,7 +639,7 @@ class TestThreeServers:
             for _ in range(3):
                 await until(lambda: leader._commit.is_idle)
                 results.append(leader.submit(b"x"))
-                leader._step()
+                leader._loop.step()
             outcomes = [await _outcome(result) for result in results]
             assert outcomes == [OutcomeUnknown, OutcomeUnknown, NotLeader]
 
@@ -849,7 +849,7 @@ class TestThreeServers:
         snapshots, meta = driver._parts.snapshots, SnapshotMeta("2-9-ab", 9, 2, later)
         meta = write_snapshot(snapshots, meta, source.dump(store.snapshot()))
         async with running(driver):
-            await driver._compaction._snapshot_received(meta, "b")
+            await driver._loop.compaction._snapshot_received(meta, "b")
             assert trio.words("a") == [b"x"]
             await until(lambda: snapshots.latest() is None)
 
@@ -937,16 +937,16 @@ class TestThreeServers:
             leader = await trio.leader()
             await leader.propose(b"x")
             store = trio.stores[leader.server_id]
-            snapshots = leader._compaction._parts.snapshots
+            snapshots = leader._loop.compaction._parts.snapshots
             ahead = SnapshotMeta("1-1000-ab", 1000, leader.term, leader.configuration)
             view = store.snapshot()
             meta = write_snapshot(snapshots, ahead, WordMachine(store).dump(view))
             # This server leads now, so it does not need the prepared snapshot.
-            await leader._compaction._snapshot_received(meta, "b")
+            await leader._loop.compaction._snapshot_received(meta, "b")
             assert isinstance(store, CountingStore)
             assert store.staged == 1
             old = msgspec.structs.replace(meta, index=1)
-            await leader._compaction._snapshot_received(old, "b")
+            await leader._loop.compaction._snapshot_received(old, "b")
             assert store.staged == 1, "an old snapshot is not staged"
             await leader.propose(b"y")
 

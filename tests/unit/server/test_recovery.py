@@ -316,7 +316,7 @@ async def test_two_survivors_of_three_continue_and_ignore_the_third(
         await until(lambda: lost["a"].value(b"k") == lost["b"].value(b"k") == b"after")
         third, term = servers.drivers["c"], leader.term
         # It asks for votes again and again, and is ignored.
-        asked = [servers.drivers[name]._core for name in "ab"]
+        asked = [servers.drivers[name]._state.core for name in "ab"]
         await until(lambda: sum(core.dropped_messages for core in asked) >= 6)
         assert third.leader_id == ""
         assert lost["c"].value(b"k") == b"before"
@@ -332,7 +332,7 @@ async def test_no_leader_is_elected_if_only_one_survivor_has_the_file(
     del lost["c"]
     servers = Servers(lost)
     async with servers.running():
-        cores = [driver._core for driver in servers.drivers.values()]
+        cores = [driver._state.core for driver in servers.drivers.values()]
         await until(lambda: all(core.dropped_messages >= 3 for core in cores))
         assert [driver.leader_id for driver in servers.drivers.values()] == ["", ""]
 

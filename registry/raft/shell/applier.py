@@ -1,0 +1,82 @@
+"""Passes committed entries to the state machine, and their results to the proposals."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+
+from registry.background import in_background
+from registry.raft.messages import Entry
+from registry.raft.shell.inbox import Inbox
+from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
+from registry.raft.shell.parts import Machine
+from registry.raft.shell.requests import Proposals, WaitingReads
+from registry.raft.shell.state import ShellState
+
+
+class Applier:
+    """Applies committed entries in order.
+
+    An entry that takes long is first prepared in a thread. It and all later entries wait for that,
+    while replication continues.
+    """
+
+    def __init__(
+        self,
+        state: ShellState,
+        machine: Machine,
+        inbox: Inbox,
+        proposals: Proposals,
+        reads: WaitingReads,
+        metrics: RaftMetrics,
+    ) -> None:
+        self._state = state
+        self._machine = machine
+        self._inbox = inbox
+        self._proposals = proposals
+        self._reads = reads
+        self._metrics = metrics
+        self._tasks: asyncio.TaskGroup | None = None
+        #: Committed entries that wait until the first of them is prepared.
+        self._held_back: list[Entry] = []
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all entries that were passed to `apply` are applied."""
+        return not self._held_back
+
+    def begin(self, tasks: asyncio.TaskGroup) -> None:
+        self._tasks = tasks
+
+    def apply(self, entries: Sequence[Entry]) -> None:
+        if self._held_back:
+            self._held_back += entries
+            return
+        at = self._machine.first_slow_entry(entries)
+        if at:
+            self._apply_now(entries[:at])
+        if at < len(entries):
+            assert self._tasks is not None, "the loop is running"
+            self._held_back += entries[at:]
+            self._tasks.create_task(self._prepare(entries[at]), name="raft-preparation")
+
+    def _apply_now(self, entries: Sequence[Entry]) -> None:
+        core, committed_s = self._state.core, time.perf_counter()
+        results = self._machine.apply(entries)
+        self._metrics.applied(len(entries), elapsed_ms(committed_s))
+        core.applied(entries[-1].index)
+        self._proposals.answer(entries, results, core.leader_id, committed_s)
+
+    async def _prepare(self, entry: Entry) -> None:
+        if (work := self._machine.preparation(entry)) is not None:
+            await in_background(work)
+        self._inbox.submit(self._apply_held_back)
+
+    def _apply_held_back(self) -> None:
+        """Apply the prepared entry, then the entries that waited for it."""
+        entries, self._held_back = self._held_back, []
+        self._apply_now(entries[:1])
+        if len(entries) > 1:
+            self.apply(entries[1:])
+        self._reads.wake(self._state.core)

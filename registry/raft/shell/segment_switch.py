@@ -1,0 +1,91 @@
+"""Moves a server to a later segment of the log, which needs a new core.
+
+There are three ways there: the server applies the seal of its segment, it receives a snapshot of a
+later segment, or it meets another survivor of a manual recovery. Each waits until all writes of the
+old core are durable. See `registry/raft/logged/DESIGN.md`.
+"""
+
+from __future__ import annotations
+
+from registry.raft.messages import AnyMessage, SnapshotMeta
+from registry.raft.ready import RaftRole, RoleChange
+from registry.raft.shell.applier import Applier
+from registry.raft.shell.compaction import Compaction, ReceivedSnapshot
+from registry.raft.shell.disk import DiskLog
+from registry.raft.shell.group_commit import GroupCommit
+from registry.raft.shell.inbox import Inbox
+from registry.raft.shell.segments import SegmentWork
+from registry.raft.shell.startup import CoreStartup
+from registry.raft.shell.state import ShellState
+from registry.raft.shell.strays import StrayMessages
+from registry.raft.shell.transitions import Transitions
+
+
+class SegmentSwitch:
+    """Replaces the core of one server. All methods run within a step of the loop."""
+
+    def __init__(
+        self,
+        state: ShellState,
+        *,
+        log: DiskLog,
+        inbox: Inbox,
+        startup: CoreStartup,
+        commit: GroupCommit,
+        applier: Applier,
+        compaction: Compaction,
+        segments: SegmentWork,
+        strays: StrayMessages,
+        transitions: Transitions,
+    ) -> None:
+        self._state = state
+        self._log = log
+        self._inbox = inbox
+        self._startup = startup
+        self._commit = commit
+        self._applier = applier
+        self._segments = segments
+        self._strays = strays
+        self._transitions = transitions
+        compaction.received.subscribe(self._offer_snapshot)
+
+    def cut_if_sealed(self) -> None:
+        """Enter the next segment, once the seal is applied and the old core's writes are done."""
+        core = self._state.core
+        if not core.is_sealed:
+            return
+        seal = core.configuration.segment.seal
+        if core.applied_index == seal.index and self._commit.is_idle:
+            name = f"{seal.term}-{seal.index}"
+            self._log.finish_install(SnapshotMeta(name, seal.index, seal.term, core.configuration))
+            self._enter_segment()
+
+    def receive_stray(self, message: AnyMessage) -> None:
+        """Handle a message whose term lies outside of the core's segment."""
+        core = self._state.core
+        self._strays.handle(message, core)
+        if self._commit.is_idle and self._startup.join_survivor(message, core):
+            self._enter_segment()
+
+    def _offer_snapshot(self, snapshot: ReceivedSnapshot) -> None:
+        """Pass a complete snapshot to the core. One of a later segment needs a new core first."""
+        meta = snapshot.meta
+        if meta.configuration.segment.number > self._log.segment.number:
+            is_idle = self._applier.is_idle and self._commit.is_idle
+            if not is_idle or meta.index <= self._state.core.commit_index:
+                return  # the leader sends it again if necessary
+            self._commit.install(meta)
+            self._enter_segment()
+        self._state.core.snapshot_received(meta, snapshot.sender)
+
+    def _enter_segment(self) -> None:
+        core = self._state.core = self._startup.successor(self._state.core)
+        self._segments.enter(core)
+        reason = f"the log continues on {core.config.segment.engine or 'raft'}"
+        self._transitions.change_role(RoleChange(RaftRole.FOLLOWER, core.term, "", reason))
+        self._transitions.publish_configuration()
+        for server in core.configuration.servers:
+            if server.id != core.id:
+                self._strays.announce(core, server.id)
+        for message in self._strays.take_early():
+            self._inbox.receive(message)

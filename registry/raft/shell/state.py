@@ -1,0 +1,37 @@
+"""The state that the loop changes and the other parts of the shell read."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from registry.raft.core import RaftCore
+from registry.raft.ready import RaftRole
+
+_LEADER = RaftRole.LEADER  # each request needs it, and members of an enum are slow to look up
+
+
+@dataclass(slots=True)
+class ShellState:
+    """The current core, and whether its role may be shown to the rest of the server."""
+
+    #: Replaced while the server is blank, and for each new segment of the log.
+    core: RaftCore
+    is_running: bool = False
+    #: False also while a new cluster waits for its engine: Raft's leader is not shown then.
+    is_serving: bool = False
+    has_ended: bool = False
+
+    @property
+    def role(self) -> RaftRole:
+        return self.core.role if self.is_serving else RaftRole.FOLLOWER
+
+    @property
+    def is_leader(self) -> bool:
+        return self.is_serving and self.core.role is _LEADER
+
+    @property
+    def leader_id(self) -> str:
+        return (self.core.leader_id or "") if self.is_serving else ""
+
+    def end(self) -> None:
+        self.is_running, self.is_serving, self.has_ended = False, False, True
