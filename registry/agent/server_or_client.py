@@ -264,12 +264,13 @@ class ServerRole(AgentRole):
         self._pools: Pools | None = None
         try:
             machine = _open_state(config, node_id, data_dir, store)
-            self.security = RpcSecurity(security_rules(config))
             self._issuer = None
             if config.auto_encrypt.allow_tls:
                 from registry.agent.encryption.issuer import CertificateIssuer  # late: loads slowly
 
                 self._issuer = CertificateIssuer(machine.reader, config)
+            issued = self._issuer.context if self._issuer else None
+            self.security = RpcSecurity(security_rules(config), accepting_issued=issued)
             settings = server_settings(config, node_id, data_dir, self.security)
             engines = _LogEngines(plugins, config.first_engine)
             host = Host(
@@ -291,9 +292,6 @@ class ServerRole(AgentRole):
             self._store.close()
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
-        if self._issuer is not None:
-            self.server.network.rpc.applicant_methods = {CertificateCall.method, WITH_TOKEN}
-            self.security.accepting_issued = self._issuer.context
         ServerGauges(self.server, metrics)
         self._plugins, self._secrets = plugins, config.secrets
         self._renew_sealer()
@@ -510,6 +508,9 @@ def network_settings(
 ) -> NetworkSettings:
     """Return the addresses of a server's RPC listener, and its limits."""
     call_bytes = config.limits.value_room.call_bytes
+    applicant_methods = (
+        (CertificateCall.method, WITH_TOKEN) if config.auto_encrypt.allow_tls else ()
+    )
     return NetworkSettings(
         datacenter=config.datacenter,
         node_name=config.node_name,
@@ -523,6 +524,7 @@ def network_settings(
             limits=ConnectionLimits(request_bytes_max=call_bytes),
             unfinished_bytes_max=max(RpcServerSettings().unfinished_bytes_max, 8 * call_bytes),
             security=security,
+            applicant_methods=applicant_methods,
         ),
         pool=RpcPoolSettings(security=security),
     )

@@ -65,7 +65,8 @@ class RpcSecurity:
     #: Set when the pools have read their keyrings.
     keys_loaded: asyncio.Event = field(default_factory=asyncio.Event)
     #: Returns the context for callers with an issued certificate; None: they are refused.
-    accepting_issued: Callable[[], ssl.SSLContext | None] = lambda: None
+    #: Only a server that issues certificates has it.
+    accepting_issued: Callable[[], ssl.SSLContext | None] | None = None
     #: Set when a handshake with a server fails.
     rejected: asyncio.Event = field(default_factory=asyncio.Event)
 

@@ -96,6 +96,8 @@ class RpcServerSettings:
     unsent_bytes_max: int = 256 << 20
     limits: ConnectionLimits = field(default_factory=ConnectionLimits)
     security: RpcSecurity | None = None
+    #: The only methods that applicants for a certificate may call.
+    applicant_methods: tuple[str, ...] = ()
 
 
 class RpcServer:
@@ -106,7 +108,7 @@ class RpcServer:
         hello: Hello,
         recorder: Recorder,
         *,
-        admit: Admit = lambda hello: "",
+        admit: Admit,
         identify: Identify | None = None,
         is_blocking: IsBlocking = lambda method, body: False,
         settings: RpcServerSettings | None = None,
@@ -115,8 +117,6 @@ class RpcServer:
         self.settings = settings or RpcServerSettings()
         self.security = self.settings.security or RpcSecurity()
         self.handlers: dict[str, RpcHandler] = {}
-        #: The only methods that applicants for a certificate may call.
-        self.applicant_methods: set[str] = set()
         self.notices: dict[str, NoticeHandler] = {}
         self.count = recorder.count
         #: None if callers need not be identified.
@@ -154,7 +154,7 @@ class RpcServer:
 
     def validate_method(self, caller: Caller, method: str) -> None:
         """Raise `Rejected` if an applicant for a certificate calls any other method."""
-        if caller.is_applicant and method not in self.applicant_methods:
+        if caller.is_applicant and method not in self.settings.applicant_methods:
             raise Rejected("a caller without a certificate can only ask for one")
 
     def bind(self, host: str, port: int) -> int:

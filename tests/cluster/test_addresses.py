@@ -255,7 +255,7 @@ async def test_connections_with_false_server_names_have_no_effect(cluster: Agent
     ids = {server.name: node_id(server) for server in cluster.servers}
     (client,) = cluster.clients
     heard: list[bytes] = []
-    listener = RpcServer(Hello("dc1", "stranger"), NullRecorder())
+    listener = RpcServer(Hello("dc1", "stranger"), NullRecorder(), admit=lambda hello: "")
     listener.serve({}, {"raft": lambda caller, body: heard.append(body)})
     elsewhere = f"127.0.0.1:{listener.bind('127.0.0.1', 0)}"
     latencies = []

@@ -157,7 +157,8 @@ class AcceptingChannel(Channel):
 
     def _context(self) -> ssl.SSLContext | None:
         if self._purpose is TlsPurpose.ISSUED:
-            return self._security.accepting_issued()
+            issued = self._security.accepting_issued
+            return issued() if issued else None
         rules = self._security.rules
         is_applying = self._purpose is TlsPurpose.APPLYING
         return rules.accepting_applicants if is_applying else rules.accepting

@@ -378,7 +378,7 @@ async def test_a_connection_accepted_while_the_server_ends_is_closed(steps: int)
         await finish.wait()
         return b""
 
-    server = RpcServer(SERVER, NullRecorder())
+    server = RpcServer(SERVER, NullRecorder(), admit=lambda hello: "")
     server.serve({"linger": linger})
     port = server.bind("127.0.0.1", 0)
     async with asyncio.TaskGroup() as group:
@@ -497,11 +497,11 @@ def test_a_port_in_use_gives_a_clear_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(ConfigError, match=rf"listen tcp 127.0.0.1:{port}: bind: address alre"):
-            RpcServer(SERVER, NullRecorder()).bind("127.0.0.1", port)
+            RpcServer(SERVER, NullRecorder(), admit=lambda hello: "").bind("127.0.0.1", port)
 
 
 async def test_a_method_has_one_handler_and_a_server_is_bound_first(handlers: Handlers) -> None:
-    server = RpcServer(SERVER, NullRecorder())
+    server = RpcServer(SERVER, NullRecorder(), admit=lambda hello: "")
     server.serve({"echo": handlers.echo})
     with pytest.raises(LocalProtocolError):
         server.serve({}, {"echo": handlers.tell})

@@ -38,7 +38,7 @@ async def echo(caller: Caller, body: bytes) -> bytes:
 async def listening(keys: Keys) -> AsyncIterator[tuple[RpcServer, int]]:
     keys = {"server": True, **keys}
     settings = network_settings(config_of(keys), "id", security_of(keys))
-    server = RpcServer(HELLO, NullRecorder(), settings=settings.rpc)
+    server = RpcServer(HELLO, NullRecorder(), admit=lambda hello: "", settings=settings.rpc)
     server.serve({"echo": echo})
     port = server.bind("127.0.0.1", 0)
     async with asyncio.TaskGroup() as group:

@@ -47,7 +47,7 @@ async def asking(consensus: Consensus | None = None) -> AsyncIterator[Confirmati
 @asynccontextmanager
 async def server(server_id: str) -> AsyncIterator[str]:
     """The address of a running server with this id."""
-    answering = RpcServer(Hello("dc1", "b", server_id), NullRecorder())
+    answering = RpcServer(Hello("dc1", "b", server_id), NullRecorder(), admit=lambda hello: "")
     port = answering.bind("127.0.0.1", 0)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(answering.run())
