@@ -1,13 +1,26 @@
 """The built-in features, registered through the same hooks as plugins.
 
-This module imports no feature itself: each hook imports its layer when it is called. So a command
-that needs no storage engine does not load one.
+`registry.app` passes this module to `Plugins.load`. No lower layer imports it.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
+from registry.agent.checks import (
+    alias,
+    docker,
+    grpc,
+    h2ping,
+    http,
+    os_service,
+    script,
+    tcp,
+    ttl,
+    udp,
+)
+from registry.agent.watches.handlers import builtin_watch_handlers
+from registry.config.formats import load_hcl, load_json
 from registry.hooks import (
     CheckType,
     DefinitionSource,
@@ -17,6 +30,10 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
+from registry.server.login import kubernetes_type as kubernetes
+from registry.server.login.jwt_type import JwtLogin
+from registry.server.secrets.key_file import unwrap, wrap
+from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
 
 
@@ -30,15 +47,12 @@ def registry_storage_engines() -> list[StorageEngine]:
 
 @hookimpl
 def registry_check_types() -> list[CheckType]:
-    from registry.agent.checks import builtin_check_types
-
-    return builtin_check_types()
+    modules = (grpc, http, ttl, tcp, alias, docker, script, udp, h2ping, os_service)
+    return [module.CHECK_TYPE for module in modules]
 
 
 @hookimpl
 def registry_definition_sources() -> list[DefinitionSource]:
-    from registry.config.formats import load_hcl, load_json
-
     return [
         DefinitionSource(suffix=".json", load=load_json),
         DefinitionSource(suffix=".hcl", load=load_hcl),
@@ -47,23 +61,16 @@ def registry_definition_sources() -> list[DefinitionSource]:
 
 @hookimpl
 def registry_watch_handlers() -> list[WatchHandler]:
-    from registry.agent.watches.handlers import builtin_watch_handlers
-
     return builtin_watch_handlers()
 
 
 @hookimpl
 def registry_key_services() -> list[KeyService]:
-    from registry.server.secrets.key_file import unwrap, wrap
-
     return [KeyService(name="file", wrap=wrap, unwrap=unwrap)]
 
 
 @hookimpl
 def registry_login_types() -> list[LoginType]:
-    from registry.server.login import kubernetes_type as kubernetes
-    from registry.server.login.jwt_type import JwtLogin
-
     jwt = JwtLogin()
     return [
         LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify),
@@ -72,12 +79,10 @@ def registry_login_types() -> list[LoginType]:
 
 
 def _open_rocks(directory: Path) -> Store:
-    from registry.storage.rocks import RocksStore
+    from registry.storage.rocks import RocksStore  # client agents do not load RocksDB
 
     return RocksStore.open(directory)
 
 
 def _open_memory(directory: Path) -> Store:
-    from registry.storage.memory import MemoryStore
-
     return MemoryStore()

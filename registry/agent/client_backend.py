@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from registry.agent.facade import Backend
+from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
 from registry.errors import (
     ConnectionLost,
@@ -69,7 +69,7 @@ _NETWORK_S = 1.0
 
 
 class ClientBackend:
-    """Implements `registry.agent.facade.Backend` over RPC; `run` owns the connections."""
+    """Implements `registry.agent.protocols.Backend` over RPC; `run` owns the connections."""
 
     def __init__(
         self,
@@ -154,7 +154,7 @@ class ClientBackend:
             }
         }
 
-    # Other datacenters: `registry.agent.facade.Datacenters`
+    # Other datacenters: `registry.agent.protocols.Datacenters`
 
     def path(self, name: str) -> Backend:
         """Return a backend for the datacenter. Its methods raise `NoPath` if servers do not know

@@ -28,7 +28,7 @@ from registry.agent.access.tokens import AgentTokens
 from registry.agent.access.usage_reports import UsageReports
 from registry.agent.clock import LoopClock
 from registry.agent.encryption.expiry import ExpiryWarnings
-from registry.agent.facade import AgentFacade, Backend, Membership
+from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
 from registry.agent.gossip.joining import (
@@ -48,6 +48,7 @@ from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
+from registry.agent.protocols import Backend, Membership
 from registry.agent.reloading import Reloader
 from registry.agent.remote_exec import RemoteExec
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
@@ -241,8 +242,18 @@ class AgentNode:
     async def _agent(self, role: AgentRole) -> AsyncIterator[Reloader]:
         """Run all parts around the role. They stop when the context ends."""
         config, loaded, backend = self.config, self._startup.loaded, role.backend
+        resolver = None
+        if config.acl.enabled:
+            resolver = TokenResolver(
+                config, self.tokens, backend, self._metrics, reports=self._observe(role)
+            )
         local = LocalState(
-            config, self.plugins.check_type, backend, self.data_dir, tokens=self.tokens
+            config,
+            self.plugins.check_type,
+            backend,
+            self.data_dir,
+            tokens=self.tokens,
+            resolver=resolver,
         )
         own = OwnBackend(backend, self.tokens) if config.acl.enabled else backend
         orders = Orders(local, own, files=lambda: reloader.loaded.service_files)
@@ -286,13 +297,10 @@ class AgentNode:
             log_tap=self._tap,
             datacenters=role.datacenters,
             tokens=self.tokens,
+            resolver=resolver,
             answer_source=AnswerSource(role.server) if isinstance(role, ServerRole) else None,
         )
         if config.acl.enabled:
-            facade.resolver = TokenResolver(
-                config, self.tokens, backend, self._metrics, reports=self._observe(role)
-            )
-            local.acting_as = lambda token: facade.acting_as(token or self.tokens.default)
             self.tokens.listeners.append(sync.trigger_full)
         watches = Watches(facade, self._front_ends.render_watch, self.data_dir)
         faces = [make(facade) for make in self._front_ends.makers]

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
-from registry.agent.facade import RightsSource
+from registry.agent.protocols import RightsSource
 from registry.config.discovery import JOIN_KEYS
 from registry.config.tls import dialling_context
 from registry.config.values import AgentConfig, Tokens

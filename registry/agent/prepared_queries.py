@@ -16,7 +16,8 @@ from itertools import islice
 import msgspec
 
 from registry.acl.filtering import Filtered, is_anonymous
-from registry.agent.facade import AgentFacade, Backend
+from registry.agent.facade import AgentFacade
+from registry.agent.protocols import Backend
 from registry.errors import RegistryError
 from registry.server.rpc.calls import FailoverCall
 from registry.state.access.prepared import HIDDEN_TOKEN

@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING
 
 from registry.agent.autopilot import configured_autopilot
 from registry.agent.encryption.rules import security_rules
-from registry.agent.facade import AgentFacade, Backend, Datacenters
+from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
 from registry.agent.gossip.pool_settings import announced_level
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.anti_entropy import node_registration
+from registry.agent.protocols import Backend, Datacenters
 from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.server_gauges import ServerGauges

@@ -11,7 +11,7 @@ from contextlib import redirect_stderr
 from pathlib import Path
 
 from registry.cli.command import PROGRAM
-from registry.cli.main import COMMANDS, GROUPS, load, longest_name
+from registry.cli.table import COMMANDS, GROUPS, load, longest_name
 
 #: The start file of a shell -> the line that enables completion.
 SHELLS = {

@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from registry.cli.command import PROGRAM
-from registry.cli.main import COMMANDS
+from registry.cli.table import COMMANDS
 from registry.private_files import open_private
 
 DATA_DIR, CONFIG_DIR = Path("/consul/data"), Path("/consul/config")

@@ -22,7 +22,7 @@ from typing import Any, cast
 from msgspec import Struct
 from msgspec.structs import fields, replace
 
-from registry.config.check_types import builtin_types, check_key
+from registry.config.check_types import BUILTIN, CheckSyntax, check_key
 from registry.config.decoding import (
     DefinitionOrigin,
     ListKind,
@@ -59,7 +59,7 @@ def read_service(
     `check_types` are all check types, by default the built-in ones. Over HTTP `Check` comes before
     `Checks`, in files after it.
     """
-    kind = service_kind(tuple(check_types) or builtin_types())
+    kind = service_kind(tuple(check_types) or BUILTIN)
     return cast("ServiceDefinition", read_value(kind, where, mapping, source))
 
 
@@ -71,12 +71,12 @@ def read_check(
     check_types: Iterable[CheckType] = (),
 ) -> CheckDefinition:
     """Return a check that is defined outside a service."""
-    kind = check_kind(tuple(check_types) or builtin_types())
+    kind = check_kind(tuple(check_types) or BUILTIN)
     return cast("CheckDefinition", read_value(kind, where, mapping, source))
 
 
 @lru_cache(maxsize=4)
-def service_kind(check_types: tuple[CheckType, ...]) -> ObjectKind:
+def service_kind(check_types: tuple[CheckType | CheckSyntax, ...]) -> ObjectKind:
     """Return the members of a service whose checks have these types."""
     check = check_kind(check_types, in_service=True)
     members = _members(
@@ -103,9 +103,11 @@ def _service(found: dict[str, Any], source: DefinitionOrigin) -> ServiceDefiniti
 
 
 @lru_cache(maxsize=8)
-def check_kind(check_types: tuple[CheckType, ...], *, in_service: bool = False) -> ObjectKind:
+def check_kind(
+    check_types: tuple[CheckType | CheckSyntax, ...], *, in_service: bool = False
+) -> ObjectKind:
     """Return the members of all checks, and those that these types declare."""
-    of_types = [each.target for each in _declared(builtin_types())]
+    of_types = [each.target for each in _declared(BUILTIN)]
     of_all = _members(CheckDefinition, *of_types, "plugin_type", "plugin_settings")
     common = {each.target: each for each in of_all}
     if in_service:
@@ -118,7 +120,9 @@ def check_kind(check_types: tuple[CheckType, ...], *, in_service: bool = False) 
     return ObjectKind(members, "structs.CheckDefinition", build)
 
 
-def _check(kinds: Mapping[str, CheckType], found: dict[str, Any], _source: str) -> CheckDefinition:
+def _check(
+    kinds: Mapping[str, CheckType | CheckSyntax], found: dict[str, Any], _source: str
+) -> CheckDefinition:
     """Values without a field become `plugin_settings`. Of several types in them, the last wins."""
     others = [name for name in found if name not in CheckDefinition.__struct_fields__]
     values = {name: found.pop(name) for name in others}
@@ -139,7 +143,7 @@ def _as_settings(key: str, value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {key: value}
 
 
-def _declared(check_types: Iterable[CheckType]) -> Iterable[ObjectMember]:
+def _declared(check_types: Iterable[CheckType | CheckSyntax]) -> Iterable[ObjectMember]:
     """Return the members that these types declare. If several declare one, the first wins."""
     found: dict[str, ObjectMember] = {}
     declared = (kind.fields or (CheckField(kind.key, "any"),) for kind in check_types)

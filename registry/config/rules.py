@@ -35,6 +35,7 @@ from registry.config.tls import LISTENERS, tls_warnings, validate_files, version
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable
+from registry.server.secrets.key_file import read_keys
 from registry.values.catalog import PORT_MAX, metadata_error
 from registry.values.durations import HOUR
 
@@ -169,8 +170,6 @@ def _secrets(config: AgentConfig) -> _Errors:
 
 def _secrets_file(config: AgentConfig) -> _Errors:
     if config.secrets.key_service == "file" and config.secrets.key_file:
-        from registry.server.secrets.key_file import read_keys
-
         try:
             read_keys(config.secrets.key_file)
         except SecretUnavailable as problem:

@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from registry.agent.facade import Backend
+from registry.agent.protocols import Backend
 from registry.http.api import ApiRequest, ApiResponse, Handler, read_and_render
 from registry.http.params import CACHE_CONTROL, FILTER, INVALID_CACHE_CONTROL
 from registry.server.rpc.calls import Call

@@ -59,17 +59,22 @@ class Plugins:
 
     @classmethod
     def load(
-        cls, plugin_dirs: Sequence[Path] = (), selection: PluginSelection | None = None
+        cls,
+        plugin_dirs: Sequence[Path] = (),
+        selection: PluginSelection | None = None,
+        *,
+        builtins: object | None,
     ) -> Plugins:
         """Find and load all plugins that `selection` wants. The others are not even imported.
+
+        `builtins` implements the hooks of the built-in features, if the caller needs them.
 
         Raises `ConfigError` if a plugin directory does not exist, or if the selection names an
         unknown plugin. A plugin that cannot be loaded raises nothing.
         """
-        from registry import builtins
-
         plugins = cls()
-        plugins.add(BUILTIN, builtins, source=BUILTIN)
+        if builtins is not None:
+            plugins.add(BUILTIN, builtins, source=BUILTIN)
         wanted = selection or PluginSelection()
         found = [*installed(), *in_directories(plugin_dirs)]
         names = [each.name for each in found]

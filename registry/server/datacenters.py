@@ -203,7 +203,7 @@ class _RelayTarget(msgspec.Struct, frozen=True):
 
 
 class RemoteBackend:
-    """Another datacenter as a `registry.agent.facade.Backend`. Every method may raise `NoPath`."""
+    """Another datacenter as a `agent.protocols.Backend`. Every method may raise `NoPath`."""
 
     def __init__(self, datacenter: str, relay: Callable[[RelayCall], Awaitable[bytes]]) -> None:
         self._datacenter, self._relay = datacenter, relay

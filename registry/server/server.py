@@ -110,7 +110,7 @@ _PREPARED_COMMANDS: Final = frozenset({*RESTORE_COMMANDS, Register, Deregister})
 
 
 class Server:
-    """Implements `registry.agent.facade.Backend`. `run` owns all tasks of the server."""
+    """Implements `registry.agent.protocols.Backend`. `run` owns all tasks of the server."""
 
     def __init__(
         self,

@@ -68,7 +68,7 @@ class AlwaysLeader:
 
 
 class InstantBackend:
-    """Implements `registry.agent.facade.Backend` on one state machine.
+    """Implements `registry.agent.protocols.Backend` on one state machine.
 
     Each write takes the next index.
     """

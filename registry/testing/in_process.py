@@ -20,15 +20,13 @@ from typing import Any
 
 import httpx
 
-from registry.agent.node import AgentNode, FrontEnds
+from registry import builtins
+from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
+from registry.app.front_ends import front_ends
 from registry.config.flags import parse_agent_flags
 from registry.config.loading import load_flags
-from registry.dns import DnsServer
-from registry.http.server import HttpServer
-from registry.http.shapes.catalog_views import show_record
-from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 from registry.testing.plain_http import plain_client
@@ -93,14 +91,13 @@ async def agent_in_process(
         flags = parse_agent_flags([*arguments, f"-config-dir={config_dir}"])
         replaced = PluginSelection(disable=tuple(plugins or ()))
         directories = [Path(path) for path in flags.plugin_dirs]
-        loaded_plugins = Plugins.load(directories, replaced)
+        loaded_plugins = Plugins.load(directories, replaced, builtins=builtins)
         for name, plugin in (plugins or {}).items():
             loaded_plugins.add(name, plugin, source="test")
         loaded = load_flags(flags, loaded_plugins)
         loaded_plugins.narrow(loaded.config.plugins)
         loaded_plugins.configure(loaded.plugin_settings)
-        front_ends = FrontEnds((HttpServer, DnsServer), render_watch, show_record)
-        node = AgentNode(AgentStartup(flags, loaded_plugins, loaded), front_ends, LogTap())
+        node = AgentNode(AgentStartup(flags, loaded_plugins, loaded), front_ends(), LogTap())
         async with asyncio.TaskGroup() as group:
             running = group.create_task(node.run())
             await _serving(node, running)

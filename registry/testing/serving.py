@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from registry.agent.facade import AgentFacade, Backend
+from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress
+from registry.agent.protocols import Backend
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.errors import NotFound, Unavailable

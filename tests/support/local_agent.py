@@ -11,14 +11,14 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from registry.agent.checks import builtin_check_types
 from registry.agent.local.anti_entropy import AntiEntropy, node_registration
 from registry.agent.local.state import LocalState
+from registry.builtins import registry_check_types
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
 from support.manual_clock import ManualClock
 
-KINDS = {kind.key: kind for kind in builtin_check_types()}
+KINDS = {kind.key: kind for kind in registry_check_types()}
 CONFIG = AgentConfig(
     node_name="n1",
     advertise_addr="10.0.0.1",

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.cli.main import COMMANDS, longest_name
+from registry.cli.table import COMMANDS, longest_name
 from registry.config.key_table import KEYS
 from registry.config.reload_plan import RELOADABLE
 

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from registry import builtins
+
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
@@ -103,7 +105,7 @@ def test_the_agent_reads_yaml_toml_and_json_files(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(YAML)
     (tmp_path / "b.toml").write_text(TOML.replace('"web"', '"api"'))
     (tmp_path / "c.json").write_text('{"service": {"name": "cache"}}')
-    plugins = Plugins.load()
+    plugins = Plugins.load(builtins=builtins)
     plugins.add("yaml", sys.modules[registry_definition_sources.__module__])
     loaded = load_config(["-dev", f"-config-dir={tmp_path}"], plugins)
     assert [service.name for service in loaded.services] == ["web", "db", "api", "cache"]

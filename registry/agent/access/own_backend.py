@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.facade import Backend
+from registry.agent.protocols import Backend
 from registry.server.rpc.calls import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 

@@ -22,12 +22,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from registry.acl.rights import NO_RIGHTS, Rights
 from registry.acl.rules import AclRule
 from registry.agent.access.tokens import AgentTokens
+from registry.agent.access.usage_reports import UsageReports
 from registry.agent.clock import Clock, LoopClock, pause
+from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
 from registry.errors import NoLeader, Overloaded, RegistryError, TokenNotFound, Unavailable
 from registry.log_limiter import LogLimiter
@@ -37,10 +39,6 @@ from registry.state.base import ReadOptions
 from registry.values.bounded_dict import BoundedDict
 from registry.values.durations import SECOND
 from registry.values.recorder import NullRecorder, Recorder
-
-if TYPE_CHECKING:
-    from registry.agent.access.usage_reports import UsageReports
-    from registry.agent.facade import Backend
 
 logger = logging.getLogger("registry.agent")
 

@@ -5,12 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from registry.acl.rights import Rights
+from registry.agent.protocols import RightsSource
 
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
+
+class TokenHolder(Protocol):
+    """Acts with a token. `resolver` is None while access control is off."""
+
+    @property
+    def token(self) -> str: ...
+    @property
+    def resolver(self) -> RightsSource | None: ...
 
 
 class _Interrupter:
@@ -39,29 +46,29 @@ class _Interrupter:
 
 
 @contextmanager
-def _following(agent: AgentFacade, rights: Rights) -> Iterator[_Interrupter]:
+def _following(holder: TokenHolder, rights: Rights) -> Iterator[_Interrupter]:
     interrupter = _Interrupter()
-    if agent.resolver is None:
+    if holder.resolver is None:
         yield interrupter
     else:
-        with agent.resolver.following(agent.token, rights, interrupter):
+        with holder.resolver.following(holder.token, rights, interrupter):
             yield interrupter
 
 
 @asynccontextmanager
-async def until_rights_change(agent: AgentFacade, rights: Rights) -> AsyncIterator[None]:
-    """End the block, without an error, when the facade's token no longer has `rights`."""
-    with _following(agent, rights) as interrupter:
+async def until_rights_change(holder: TokenHolder, rights: Rights) -> AsyncIterator[None]:
+    """End the block, without an error, when the holder's token no longer has `rights`."""
+    with _following(holder, rights) as interrupter:
         async with interrupter.interruptible():
             yield
 
 
 async def while_rights_last(
-    agent: AgentFacade, rights: Rights, parts: AsyncIterator[bytes]
+    holder: TokenHolder, rights: Rights, parts: AsyncIterator[bytes]
 ) -> AsyncIterator[bytes]:
-    """Yield the parts of a stream until the facade's token no longer has `rights`."""
+    """Yield the parts of a stream until the holder's token no longer has `rights`."""
     try:
-        with _following(agent, rights) as interrupter:
+        with _following(holder, rights) as interrupter:
             while True:
                 part = None
                 async with interrupter.interruptible():

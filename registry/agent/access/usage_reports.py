@@ -6,16 +6,14 @@ import asyncio
 import logging
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from registry.acl.rights import Need, Rights
 from registry.acl.usage import NAME_BYTES_MAX, fits_in_a_rule
+from registry.agent.protocols import Backend
 from registry.errors import RegistryError, Unavailable
 from registry.server.access.observer import RightsObserver
 from registry.server.access.usage_calls import REPORTED_MAX, ReportUsageCall
-
-if TYPE_CHECKING:
-    from registry.agent.facade import Backend
 
 logger = logging.getLogger("registry.agent.acl")
 

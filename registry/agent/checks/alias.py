@@ -12,25 +12,34 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import nullcontext
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.agent.access.revocation import until_rights_change
 from registry.agent.checks.base import BoundRunner, Report
 from registry.agent.clock import pause
 from registry.agent.local.records import LocalCheck
+from registry.agent.protocols import RightsSource
+from registry.config import check_types
 from registry.errors import RegistryError, Unavailable
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.hooks import CheckResult
 from registry.state.base import ReadOptions
 from registry.state.catalog.health import NodeHealth
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, fold
 from registry.values.retries import retry_pause_s
 
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade
-
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000
+
+
+class _Caller(NamedTuple):
+    """The token with which a check reads."""
+
+    token: str
+    resolver: RightsSource
+
+    async def rights(self) -> Rights:
+        return await self.resolver.rights(self.token)
 
 
 class AliasRunner(BoundRunner):
@@ -40,15 +49,16 @@ class AliasRunner(BoundRunner):
         """Return the current state, from the local state or from the catalog."""
         if not self._is_local:
             return (await self._remote_result(0))[1]
-        agent = self._agent()
-        return self._local_result(await agent.rights() if agent else ALL_RIGHTS)
+        caller = self._caller()
+        return self._local_result(await caller.rights() if caller else ALL_RIGHTS)
 
-    def _agent(self) -> AgentFacade | None:
-        """Return the agent with the check's token, or None if the check needs no rights."""
+    def _caller(self) -> _Caller | None:
+        """Return the check's token, or else the default one. None if the check needs no rights."""
         context = self.context
-        if context.acting_as is None or (self._is_local and context.is_from_file):
+        if context.resolver is None or (self._is_local and context.is_from_file):
             return None
-        return context.acting_as(self.definition.token)
+        token = self.definition.token or context.tokens.default
+        return _Caller(token.encode("utf-8", "replace").decode(), context.resolver)
 
     @property
     def _is_local(self) -> bool:
@@ -63,9 +73,9 @@ class AliasRunner(BoundRunner):
     async def _follow_local(self, report: Report) -> None:
         failures = 0
         while True:
-            agent = self._agent()
+            caller = self._caller()
             try:
-                rights = await agent.rights() if agent else ALL_RIGHTS
+                rights = await caller.rights() if caller else ALL_RIGHTS
             except RegistryError as problem:
                 failures += 1
                 await self._fail(report, problem, failures)
@@ -73,7 +83,7 @@ class AliasRunner(BoundRunner):
             failures = 0
             with self.context.local.waiting(self.definition.alias_service) as waiter:
                 report(self._local_result(rights))
-                async with until_rights_change(agent, rights) if agent else nullcontext():
+                async with until_rights_change(caller, rights) if caller else nullcontext():
                     await waiter.event.wait()
 
     def _local_result(self, rights: Rights) -> CheckResult:
@@ -107,10 +117,11 @@ class AliasRunner(BoundRunner):
             raise RegistryError("this agent knows no servers")
         node = self.definition.alias_node or self.context.node_name
         options = ReadOptions(min_index=index, wait_ms=WAIT_MS, mode="stale")
-        agent = self._agent()
-        answer = await (agent or self.context.backend).read(NodeHealth(node=node), options)
-        if agent and not answer.value:  # a hidden node has no failing checks, and would pass
-            (await agent.rights()).validate("node", node, "read")
+        caller = self._caller()
+        backend = self.context.backend.acting_as(caller.token) if caller else self.context.backend
+        answer = await backend.read(NodeHealth(node=node), options)
+        if caller and not answer.value:  # a hidden node has no failing checks, and would pass
+            (await caller.rights()).validate("node", node, "read")
         services = [fold(service.id) for found in answer.value for service in found.services]
         checks = (check for found in answer.value for check in found.checks)
         exists = fold(self.definition.alias_service) in ("", *services)
@@ -143,11 +154,4 @@ def worst(checks: list[LocalCheck | Check]) -> CheckResult:
     return CheckResult(check.status, f'Aliased check "{check.name}" failing: {check.output}')
 
 
-CHECK_TYPE = CheckType(
-    key="alias_service",
-    type_name="alias",
-    create=AliasRunner,
-    fields=(CheckField("alias_node"), CheckField("alias_service")),
-    selected_by=("alias_node", "alias_service"),
-    schedule="none",
-)
+CHECK_TYPE = check_types.ALIAS.run_by(AliasRunner, type_name="alias")

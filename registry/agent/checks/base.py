@@ -14,34 +14,21 @@ import random
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
+from registry.agent.access.tokens import AgentTokens
 from registry.agent.clock import Clock
 from registry.agent.http_clients import HttpClients
 from registry.agent.local.records import LocalCheck, LocalService
+from registry.agent.protocols import Backend, RightsSource
 from registry.config.definitions import CheckDefinition
-from registry.hooks import CheckField, CheckResult
+from registry.hooks import CheckResult
 from registry.state.topics import Waiter
 from registry.values.durations import format_duration
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade, Backend
-
 
 #: Default time limits of a run (compatibility.md, section 9).
 SCRIPT_TIMEOUT_NS = 30_000_000_000
 TIMEOUT_NS = 10_000_000_000
-
-#: Fields of all types that can use TLS.
-TLS_FIELDS = (
-    CheckField(
-        "tls_skip_verify",
-        "bool",
-        file_names=("tlsskipverify",),
-        http_names=("tls_skip_verify",),
-    ),
-    CheckField("tls_server_name", http_names=("tls_server_name",)),
-)
 
 Report = Callable[[CheckResult], None]
 
@@ -67,8 +54,8 @@ class CheckContext:
     backend: Backend | None  # None: no server can be reached
     clock: Clock
     http: HttpClients
-    #: Returns the agent with a token, or with the default token for "". None: no access control.
-    acting_as: Callable[[str], AgentFacade] | None = None
+    resolver: RightsSource | None = None  # None: no access control
+    tokens: AgentTokens = field(default_factory=AgentTokens)
     is_from_file: bool = False
     rng: random.Random = field(default_factory=random.Random)
 

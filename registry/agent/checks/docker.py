@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 import shutil
 
-from registry.agent.checks.script import ARGS, ScriptRunner
+from registry.agent.checks.script import ScriptRunner
+from registry.config import check_types
 from registry.config.definitions import CheckDefinition
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, WARNING
 
 DOCKER = "docker"
@@ -49,18 +50,4 @@ class DockerRunner(ScriptRunner):
         return result
 
 
-CHECK_TYPE = CheckType(
-    key="docker_container_id",
-    type_name="docker",
-    create=DockerRunner,
-    fields=(
-        CheckField(
-            "docker_container_id",
-            file_names=("dockercontainerid",),
-            http_names=("docker_container_id",),
-        ),
-        CheckField("shell"),
-        ARGS,
-    ),
-    schedule="ttl",  # a container without args is a TTL check; args need an interval
-)
+CHECK_TYPE = check_types.DOCKER.run_by(DockerRunner, type_name="docker")

@@ -12,10 +12,10 @@ import ssl
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
-from registry.agent.checks.base import TLS_FIELDS
 from registry.agent.checks.tcp import split_address
+from registry.config import check_types
 from registry.config.definitions import CheckDefinition
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.hooks import CheckResult
 from registry.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
 
@@ -166,13 +166,4 @@ def _presented_certificate(target: str) -> tuple[bytes, str]:
     return pem.encode(), next(iter(names + common), host)
 
 
-CHECK_TYPE = CheckType(
-    key="grpc",
-    type_name="grpc",
-    create=GrpcRunner,
-    fields=(
-        CheckField("grpc"),
-        CheckField("grpc_use_tls", "bool", http_names=("grpc_use_tls",)),
-        *TLS_FIELDS,
-    ),
-)
+CHECK_TYPE = check_types.GRPC.run_by(GrpcRunner, type_name="grpc")

@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import struct
 
-from registry.agent.checks.base import TLS_FIELDS, BoundRunner
+from registry.agent.checks.base import BoundRunner
 from registry.agent.checks.tcp import connect, dial_text
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.config import check_types
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -67,13 +68,4 @@ async def _acknowledged(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
             raise ValueError("the server closed the connection")
 
 
-CHECK_TYPE = CheckType(
-    key="h2ping",
-    type_name="h2ping",
-    create=H2PingRunner,
-    fields=(
-        CheckField("h2ping", api_name="H2PING"),
-        CheckField("h2ping_use_tls", "bool", http_names=("h2ping_use_tls",)),
-        *TLS_FIELDS,
-    ),
-)
+CHECK_TYPE = check_types.H2PING.run_by(H2PingRunner, type_name="h2ping")

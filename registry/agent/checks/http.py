@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
-from registry.agent.checks.base import TLS_FIELDS, BoundRunner
+from registry.agent.checks.base import BoundRunner
 from registry.agent.http_clients import reason_of, send
 from registry.agent.output import OutputTail
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.config import check_types
+from registry.hooks import CheckResult
 from registry.urls import MASK, shown_url, sounds_secret
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.quote import quote
@@ -115,16 +116,4 @@ def state_of(status_code: int) -> str:
     return WARNING if status_code == 429 else CRITICAL
 
 
-CHECK_TYPE = CheckType(
-    key="http",
-    type_name="http",
-    create=HttpRunner,
-    fields=(
-        CheckField("http"),
-        CheckField("method"),
-        CheckField("header", "header"),
-        CheckField("body"),
-        CheckField("disable_redirects", "bool", http_names=("disable_redirects",)),
-        *TLS_FIELDS,
-    ),
-)
+CHECK_TYPE = check_types.HTTP.run_by(HttpRunner, type_name="http")

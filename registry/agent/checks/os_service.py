@@ -5,7 +5,8 @@ from __future__ import annotations
 from registry.agent.checks.base import BoundRunner
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.config import check_types
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 SYSTEMCTL = "systemctl"
@@ -37,9 +38,4 @@ class OsServiceRunner(BoundRunner):
         return CheckResult(status, f'Service "{name}" is not healthy: {state}')
 
 
-CHECK_TYPE = CheckType(
-    key="os_service",
-    type_name="os_service",
-    create=OsServiceRunner,
-    fields=(CheckField("os_service"),),
-)
+CHECK_TYPE = check_types.OS_SERVICE.run_by(OsServiceRunner, type_name="os_service")

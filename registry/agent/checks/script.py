@@ -5,8 +5,9 @@ from __future__ import annotations
 from registry.agent.checks.base import CheckContext, timed_out_text
 from registry.agent.output import OutputTail
 from registry.agent.processes import CannotStart, run_process
+from registry.config import check_types
 from registry.config.definitions import CheckDefinition
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
 #: States by exit status; any other status, or an exit by a signal, is critical.
@@ -40,7 +41,4 @@ class ScriptRunner:
         return CheckResult(CRITICAL, "\n\n".join(filter(None, parts)))
 
 
-ARGS = CheckField(
-    "args", "strings", file_names=("scriptargs",), http_names=("scriptargs", "script_args")
-)
-CHECK_TYPE = CheckType(key="args", type_name="script", create=ScriptRunner, fields=(ARGS,))
+CHECK_TYPE = check_types.SCRIPT.run_by(ScriptRunner, type_name="script")

@@ -6,9 +6,10 @@ import asyncio
 import socket
 import ssl
 
-from registry.agent.checks.base import TLS_FIELDS, BoundRunner
+from registry.agent.checks.base import BoundRunner
 from registry.agent.http_clients import os_error_text
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.config import check_types
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
 
 
@@ -64,13 +65,4 @@ def dial_text(address: str, problem: Exception, network: str = "tcp") -> str:
     return f"dial {network}: {problem}"
 
 
-CHECK_TYPE = CheckType(
-    key="tcp",
-    type_name="tcp",
-    create=TcpRunner,
-    fields=(
-        CheckField("tcp"),
-        CheckField("tcp_use_tls", "bool", http_names=("tcp_use_tls",)),
-        *TLS_FIELDS,
-    ),
-)
+CHECK_TYPE = check_types.TCP.run_by(TcpRunner, type_name="tcp")

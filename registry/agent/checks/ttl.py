@@ -5,8 +5,9 @@ from __future__ import annotations
 
 from registry.agent.checks.base import CheckContext, Report
 from registry.agent.clock import Wakeup
+from registry.config import check_types
 from registry.config.definitions import CheckDefinition
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL
 from registry.values.durations import SECOND
 
@@ -66,11 +67,4 @@ class TtlRunner:
         return CheckResult(CRITICAL, _EXPIRED + last)
 
 
-CHECK_TYPE = CheckType(
-    key="ttl",
-    type_name="ttl",
-    create=TtlRunner,
-    fields=(CheckField("ttl", "duration"),),
-    selected_by=("ttl_ns",),
-    schedule="ttl",
-)
+CHECK_TYPE = check_types.TTL.run_by(TtlRunner, type_name="ttl")

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 
 from registry.agent.checks.tcp import dial_text, split_address
+from registry.config import check_types
 from registry.config.definitions import CheckDefinition
-from registry.hooks import CheckField, CheckResult, CheckType
+from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
 
 
@@ -60,6 +61,4 @@ class UdpRunner:
         return CheckResult(PASSING, f"UDP connect {self._address}: Success")
 
 
-CHECK_TYPE = CheckType(
-    key="udp", type_name="udp", create=UdpRunner, fields=(CheckField("udp"), CheckField("body"))
-)
+CHECK_TYPE = check_types.UDP.run_by(UdpRunner, type_name="udp")

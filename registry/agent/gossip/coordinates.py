@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from registry.agent.facade import Backend
+from registry.agent.protocols import Backend
 from registry.errors import PermissionDenied, RegistryError
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import GetCoordinates, NodeCoordinate, UpdateCoordinates

@@ -17,16 +17,14 @@ from base64 import b64encode
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import msgspec
 
+from registry.agent.protocols import Backend
 from registry.errors import Rejected, TooLarge
 from registry.server.rpc.calls import FireCall
 from registry.state.regexp import PatternError, compile_pattern
-
-if TYPE_CHECKING:
-    from registry.agent.facade import Backend, Events
 
 logger = logging.getLogger("registry.agent")
 
@@ -133,8 +131,24 @@ def _bytes(text: str) -> int:
     return len(text.encode("utf-8", "surrogateescape"))
 
 
+class Events(Protocol):
+    """User events of this agent: the last 256, newest last."""
+
+    async def fire(self, event: AgentEvent) -> AgentEvent:
+        """Send the event with a new id, and return it. Raises `Rejected`, `TooLarge`."""
+        ...
+
+    def list(self, name: str = "") -> list[AgentEvent]:
+        """Return the stored events; all, or those with this name."""
+        ...
+
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait for the next event. Returns False after `timeout_s`."""
+        ...
+
+
 class LocalEvents:
-    """Implements `registry.agent.facade.Events` for a single agent.
+    """Implements `Events` for a single agent.
 
     `wanted` returns whether the filters of an event match this node; other events are not stored.
     """
@@ -174,7 +188,7 @@ class LocalEvents:
 
 
 class GossipEvents(LocalEvents):
-    """`registry.agent.facade.Events` over a gossip pool; `send` broadcasts a gossip event."""
+    """`Events` over a gossip pool; `send` broadcasts a gossip event."""
 
     def __init__(
         self, send: Callable[[str, bytes], None], wanted: Callable[[AgentEvent], bool]
@@ -215,7 +229,7 @@ class GossipEvents(LocalEvents):
 
 
 class EventsElsewhere:
-    """`registry.agent.facade.Events` for requests to another datacenter.
+    """`Events` for requests to another datacenter.
 
     `fire` sends the event there. `list` returns the events that this agent has received.
     """

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from registry.agent.facade import Membership
 from registry.agent.gossip.discovery import discover
+from registry.agent.protocols import Membership
 from registry.config.address_templates import HostInterfaces, expand, is_template
 from registry.config.values import AgentConfig
 from registry.errors import RegistryError, Unavailable

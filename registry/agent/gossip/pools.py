@@ -36,7 +36,7 @@ FLOOD_INTERVAL_S = 60.0
 
 
 class Pools:
-    """Implements `registry.agent.facade.Membership`. Call `start`, then `run` in a task.
+    """Implements `registry.agent.protocols.Membership`. Call `start`, then `run` in a task.
 
     Args:
         on_member: called for each change in the LAN pool, in order; must not block.

@@ -30,10 +30,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.agent.facade import Backend
 from registry.agent.local.orders import Orders
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
+from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
 from registry.errors import PermissionDenied, RegistryError, Rejected, Unavailable
 from registry.state.base import Command, ReadOptions, Refused

@@ -14,9 +14,9 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from registry.agent.facade import Backend
 from registry.agent.local.records import FROM_FILE
 from registry.agent.local.state import LocalState
+from registry.agent.protocols import Backend
 from registry.errors import NotFound, RegistryError, RemoteProtocolError, ServerTooOld
 from registry.state.base import ReadOptions
 from registry.state.catalog.orders import (

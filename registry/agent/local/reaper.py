@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import logging
 import math
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from registry.agent.clock import pause
+from registry.agent.clock import Clock, pause
 from registry.agent.local.records import LocalCheck
+from registry.config.values import AgentConfig
 from registry.errors import RegistryError
 from registry.values.durations import SECOND
-
-if TYPE_CHECKING:
-    from registry.agent.local.state import LocalState
 
 logger = logging.getLogger("registry.agent")
 
@@ -20,7 +18,17 @@ logger = logging.getLogger("registry.agent")
 PAUSE_S_MIN = 10.0
 
 
-async def reap(local: LocalState) -> None:
+class ReapedState(Protocol):
+    """What the reaper needs of the local state."""
+
+    config: AgentConfig
+    clock: Clock
+    checks: dict[str, LocalCheck]
+
+    async def remove_service(self, service_id: str) -> bool: ...
+
+
+async def reap(local: ReapedState) -> None:
     """Remove such services at their deadlines, until cancelled."""
     while True:
         left_s = min((_left_s(local, check) for check in local.checks.values()), default=math.inf)
@@ -30,7 +38,7 @@ async def reap(local: LocalState) -> None:
             await _remove_service_of(local, check)
 
 
-def _left_s(local: LocalState, check: LocalCheck) -> float:
+def _left_s(local: ReapedState, check: LocalCheck) -> float:
     after_ns = check.definition.deregister_critical_service_after_ns
     if not after_ns or not check.service_id or check.critical_since is None:
         return math.inf
@@ -38,7 +46,7 @@ def _left_s(local: LocalState, check: LocalCheck) -> float:
     return check.critical_since + after_s - local.clock.monotonic()
 
 
-async def _remove_service_of(local: LocalState, check: LocalCheck) -> None:
+async def _remove_service_of(local: ReapedState, check: LocalCheck) -> None:
     try:
         if await local.remove_service(check.service_id):
             logger.info(

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, S
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -43,6 +42,7 @@ from registry.agent.local.preparing import (
 from registry.agent.local.reaper import reap
 from registry.agent.local.records import FROM_API, FROM_FILE, LocalCheck, LocalService
 from registry.agent.local.spellings import Spellings
+from registry.agent.protocols import Backend, RightsSource
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.values import AgentConfig
@@ -53,9 +53,6 @@ from registry.urls import with_shown_urls
 from registry.values.catalog import CRITICAL, fold
 from registry.values.durations import SECOND
 from registry.values.quote import quote
-
-if TYPE_CHECKING:
-    from registry.agent.facade import AgentFacade, Backend
 
 logger = logging.getLogger("registry.agent")
 
@@ -105,9 +102,11 @@ class LocalState:
         clock: Clock | None = None,
         chance: random.Random | None = None,
         tokens: AgentTokens | None = None,
+        resolver: RightsSource | None = None,
     ) -> None:
         self.config = config
         self._tokens = tokens or AgentTokens()
+        self._resolver = resolver
         self.node_name = config.node_name
         self.http_clients = HttpClients(client_tls(config))
         self.clock = clock or LoopClock()
@@ -127,8 +126,6 @@ class LocalState:
         self.removal_tokens: dict[tuple[str, str], str] = {}
         #: Rises with each change that the catalog needs.
         self.version = 0
-        #: Returns the agent with the token of a check. None while access control is off.
-        self.acting_as: Callable[[str], AgentFacade] | None = None
         self.sync_wanted = Wakeup(self.clock)
         #: Writes changes to the catalog now, if possible. Anti-entropy sets it.
         self.flush: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
@@ -528,7 +525,8 @@ class LocalState:
                     backend=self._backend,
                     clock=self.clock,
                     http=self.http_clients,
-                    acting_as=self.acting_as,
+                    resolver=self._resolver,
+                    tokens=self._tokens,
                     is_from_file=check.source == FROM_FILE,
                     rng=self.chance,
                 )

@@ -1,9 +1,6 @@
 """The first step of an agent's start: reads arguments, files and plugins, and validates them.
 
-`registry validate` runs only this step (`validation`).
-
-This module imports little, so that an agent soon knows its addresses and can open its HTTP port.
-The rest of the program is loaded after that.
+`registry validate` runs only this step (`registry.app.validation`).
 """
 
 from __future__ import annotations
@@ -42,20 +39,22 @@ class AgentStartup(NamedTuple):
     loaded: LoadedConfig
 
 
-def read_startup(arguments: Sequence[str]) -> AgentStartup:
+def read_startup(arguments: Sequence[str], builtins: object) -> AgentStartup:
     """Load the plugins and the configuration for the arguments after `registry agent`.
 
     Raises `ConfigError` with all errors, or `registry.goflags.HelpWanted`.
     """
     flags = parse_agent_flags(arguments)
-    plugins = load_plugins(flags)
+    plugins = load_plugins(flags, builtins)
     loaded = prepare(flags, plugins)
     return AgentStartup(flags, plugins, loaded)
 
 
-def load_plugins(flags: AgentFlags) -> Plugins:
+def load_plugins(flags: AgentFlags, builtins: object) -> Plugins:
     """Load the plugins that the flags and the configuration files select."""
-    return Plugins.load([Path(path) for path in flags.plugin_dirs], plugin_selection(flags))
+    return Plugins.load(
+        [Path(path) for path in flags.plugin_dirs], plugin_selection(flags), builtins=builtins
+    )
 
 
 def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:

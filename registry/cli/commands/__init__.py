@@ -1,1 +1,1 @@
-"""The commands, one module per family. `registry.cli.main` has the table of their names."""
+"""The commands, one module per family. `registry.cli.table` has their names."""

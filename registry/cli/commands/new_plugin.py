@@ -9,7 +9,9 @@ from string import Template
 from typing import NamedTuple
 
 from registry.cli.command import PROGRAM, CommandError, Invocation, command
+from registry.cli.table import COMMANDS
 from registry.goflags import Flag
+from registry.plugins.collection import HOOK_NAMES
 
 TEMPLATES = Path(__file__).parents[1] / "plugin_template"
 
@@ -87,8 +89,6 @@ def new(call: Invocation) -> None:
 
 
 def _validate(name: str, parts: Iterable[str]) -> None:
-    from registry.cli.main import COMMANDS
-
     if not _NAME.fullmatch(name):
         raise CommandError(
             f"Error! {name!r} cannot be the name of a package: lower-case letters, digits and "
@@ -103,8 +103,6 @@ def _validate(name: str, parts: Iterable[str]) -> None:
 
 def files(name: str, parts: Iterable[str]) -> Iterator[tuple[Path, str]]:
     """Each file of the package: its path and its text."""
-    from registry.plugins.collection import HOOK_NAMES  # in the order of reports
-
     key = name.replace("-", "_")
     module = f"registry_{key}"
     modules = sorted({"settings", *parts})

@@ -9,15 +9,13 @@ import shutil
 import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from registry.cli.command import PROGRAM, CommandError, Invocation, command, fails_as
 from registry.cli.output import table
-
-if TYPE_CHECKING:
-    from registry.hooks import CliCommand
-    from registry.plugins import Plugins
-
+from registry.hooks import CliCommand
+from registry.plugins import Plugins
+from registry.plugins.trial import try_out
 
 #: The prefix of all hook names.
 _PREFIX = "registry_"
@@ -95,12 +93,9 @@ def check(call: Invocation) -> int:
     Shows them with all their contributions. Opens their storage engines in a temporary
     directory. Exits with status 1 if one of them has errors.
     """
-    from pathlib import Path
+    from registry.app.plugins import load_all  # late: it imports the agent
 
-    from registry.plugins import Plugins
-    from registry.plugins.trial import try_out
-
-    plugins = Plugins.load([Path(path) for path in call.arguments])
+    plugins = load_all(call.arguments)
     try_out(plugins)
     loaded = plugins.report()
     for number, plugin in enumerate(loaded):
@@ -112,22 +107,17 @@ def check(call: Invocation) -> int:
 
 def cli_commands() -> dict[str, CliCommand]:
     """The commands of the installed plugins, by name."""
-    with installed_plugins() as plugins:
-        return {each.name: each for each in plugins.cli_commands()}
+    with brief_plugin_errors():
+        return {each.name: each for each in Plugins.load(builtins=None).cli_commands()}
 
 
 @contextmanager
-def installed_plugins() -> Iterator[Plugins]:
-    """Load the installed plugins for a command. A broken plugin is reported in one line.
-
-    `plugins check` prints the details.
-    """
-    from registry.plugins import Plugins
-
+def brief_plugin_errors() -> Iterator[None]:
+    """Report a broken plugin in one line. `plugins check` prints the details."""
     log = logging.getLogger("registry.plugins")
     log.addFilter(_without_traceback)
     try:
-        yield Plugins.load()
+        yield
     finally:
         log.removeFilter(_without_traceback)
 

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Set
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
-from registry.cli.commands.plugins import installed_plugins
+from registry.cli.commands.plugins import brief_plugin_errors
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.goflags import Flag, integer, pairs_flag
-
-if TYPE_CHECKING:
-    from registry.plugins import Plugins
+from registry.plugins import Plugins
 
 ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
 
@@ -112,7 +110,10 @@ def _tagged_address(name: str, value: str) -> tuple[str, dict[str, Any]]:
 
 def _from_files(paths: list[str]) -> list[dict[str, Any]]:
     """The registration requests for the services in definition files, in order."""
-    with installed_plugins() as plugins:  # plugins may provide file formats and check types
+    from registry.app.plugins import load_all  # late: it imports the agent
+
+    with brief_plugin_errors():
+        plugins = load_all()  # plugins may provide file formats and check types
         suffixes = {source.suffix for source in plugins.definition_sources()}
         bodies = [body for path in _files(paths, suffixes) for body in _bodies_of(path, plugins)]
     if not bodies:

@@ -8,16 +8,14 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from registry.app.snapshot_records import INTERNAL, SnapshotRow, read_rows
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
 from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
 from registry.cli.output import table, warn
 from registry.errors import Corrupt
 from registry.goflags import Flag, switch, unsigned
-
-if TYPE_CHECKING:
-    from registry.http.shapes.snapshot_records import SnapshotRow
 
 _UNREADABLE = "Error reading the state in the snapshot"
 
@@ -63,8 +61,6 @@ def decode(call: Invocation) -> None:
     """Prints the content of a snapshot file, one JSON object with Type and Data per line. This
     includes the secrets of tokens, but not secret values, which are encrypted.
     """
-    from registry.http.shapes.snapshot_records import INTERNAL
-
     path = call.only_argument("FILE")
     _print_record("SnapshotHeader", _verified(path))
     with fails_as(_UNREADABLE):
@@ -83,8 +79,6 @@ def _verified(path: str) -> dict[str, Any]:
 
 
 def _rows(path: str) -> Iterator[SnapshotRow]:
-    from registry.http.shapes.snapshot_records import read_rows  # late: it loads the whole state
-
     with tarfile.open(path, mode="r|gz") as archive:
         for entry in archive:
             if entry.name == "state.bin" and (content := archive.extractfile(entry)):

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class TokenBackend(Protocol):
-    """A `registry.agent.facade.Backend` whose methods accept a token; "" is anonymous."""
+    """A `registry.agent.protocols.Backend` whose methods accept a token; "" is anonymous."""
 
     async def write(self, command: Command, token: str = "") -> Any: ...
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult: ...
@@ -21,7 +21,7 @@ class TokenBackend(Protocol):
 
 
 class BoundBackend:
-    """Implements `registry.agent.facade.Backend` for one token.
+    """Implements `registry.agent.protocols.Backend` for one token.
 
     The methods return the coroutine of the backend: a second coroutine would slow down each read.
     """

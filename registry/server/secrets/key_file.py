@@ -11,8 +11,6 @@ import hashlib
 from base64 import b64decode
 from pathlib import Path
 
-from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap, aes_key_wrap
-
 from registry.errors import SecretUnavailable
 
 _KEY_BYTES = 32
@@ -43,13 +41,25 @@ def read_keys(path: str) -> dict[bytes, bytes]:
 
 async def wrap(data_key: bytes, path: str) -> bytes:
     """Encrypt a data key with the first key of the file (RFC 3394)."""
-    key_id, key = next(iter((await asyncio.to_thread(read_keys, path)).items()))
-    return key_id + aes_key_wrap(key, data_key)
+    return await asyncio.to_thread(_wrap, data_key, path)
 
 
 async def unwrap(wrapped: bytes, path: str) -> bytes:
+    return await asyncio.to_thread(_unwrap, wrapped, path)
+
+
+def _wrap(data_key: bytes, path: str) -> bytes:
+    from cryptography.hazmat.primitives.keywrap import aes_key_wrap  # late: it loads slowly
+
+    key_id, key = next(iter(read_keys(path).items()))
+    return key_id + aes_key_wrap(key, data_key)
+
+
+def _unwrap(wrapped: bytes, path: str) -> bytes:
+    from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap
+
     key_id = wrapped[:_ID_BYTES]
-    key = (await asyncio.to_thread(read_keys, path)).get(key_id)
+    key = read_keys(path).get(key_id)
     if key is None:
         raise _error(path, f"lacks the key whose SHA-256 starts with {key_id.hex()}; add that key")
     try:

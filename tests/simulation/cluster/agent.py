@@ -10,18 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 from registry import builtins
 from registry.agent.client_backend import ClientBackend
-from registry.agent.node import AgentNode, FrontEnds
+from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole
+from registry.app.front_ends import front_ends
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
 from registry.config.settling import HostFacts
-from registry.dns import DnsServer
 from registry.errors import RegistryError, StorageError
-from registry.http.server import HttpServer
-from registry.http.shapes.catalog_views import show_record
-from registry.http.shapes.watch_data import render_watch
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
 from registry.raft.membership import ConfigChange, Seal
@@ -44,8 +41,6 @@ if TYPE_CHECKING:
     from simulation.cluster.cluster import Cluster
 
 DATA_DIR = f"{ROOT}/data"
-
-_FRONT_ENDS = FrontEnds((HttpServer, DnsServer), render_watch, show_record)
 
 #: Two clocks may differ by twice this much; leases allow for 15 %.
 _DRIFT_MAX = 0.05
@@ -129,7 +124,7 @@ class Agent(Host):
 
     async def _run(self) -> None:
         keys = {**self.keys, "bind_addr": self.ip, "client_addr": self.ip}
-        self.node = _ObservedNode(_startup(json.dumps(keys)), _FRONT_ENDS, LogTap())
+        self.node = _ObservedNode(_startup(json.dumps(keys)), front_ends(), LogTap())
         self.node.agent, self._has_node = self, True
         # The garbage collector cannot see the cycle through kept answers and their metrics.
         metrics = self.node._metrics

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from registry.agent.client_backend import ClientBackend
-from registry.agent.facade import Backend
+from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
 from registry.errors import (
     NoLeader,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.cli.main import load
+from registry.cli.table import load
 from registry.testing.command_line import RunCommand, Stub
 from registry.testing.process import AgentProcess
 

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from registry import __version__
-from registry.cli.main import COMMANDS, GROUPS, load, main
+from registry.cli.main import main
+from registry.cli.table import COMMANDS, GROUPS, load
 from registry.testing.command_line import RunCommand, Stub
 from registry.testing.process import AgentProcess
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.config.check_types import builtin_types
+from registry.config.check_types import BUILTIN
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
@@ -388,7 +388,7 @@ REDIS = kind("redis", CheckField("redis"), CheckField("redis_wait", "duration"))
     ],
 )
 def test_declared_fields_are_settings(mapping: Any, settings: dict[str, Any]) -> None:
-    types = [*builtin_types(), REDIS, kind("dns")]
+    types = [*BUILTIN, REDIS, kind("dns")]
     check = read_check(mapping, source="http", check_types=types)
     assert check.plugin_settings == settings
     assert read_check(check_body(check, types), source="http", check_types=types) == check
@@ -404,7 +404,7 @@ def test_declared_fields_are_settings(mapping: Any, settings: dict[str, Any]) ->
 )
 def test_declared_fields_are_checked(member: Any, source: Any) -> None:
     with pytest.raises(KeyProblem):
-        read_check(member, source=source, check_types=[*builtin_types(), REDIS])
+        read_check(member, source=source, check_types=[*BUILTIN, REDIS])
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from registry import builtins
 from registry.agent.process.startup import load_plugins, prepare
-from registry.agent.process.validation import validate_paths
+from registry.app.validation import validate_paths
 from registry.config.address_templates import Interface
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.findings import Verdict
@@ -26,7 +27,6 @@ from registry.config.loading import (
 from registry.config.settling import HostFacts
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
-from registry.http.shapes.watch_data import filter_error
 from registry.plugins import Plugins
 from registry.values.durations import HOUR, MILLISECOND, SECOND
 
@@ -1028,15 +1028,13 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
 def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str) -> None:
     file = write(tmp_path / "a.json", content)
     failing = (Verdict.FAILS, Verdict.FAILS_HERE)
-    found = [
-        each for each in validate_paths([file], filter_error).findings if each.verdict in failing
-    ]
+    found = [each for each in validate_paths([file]).findings if each.verdict in failing]
     outcomes = ["; ".join(f"{each.place}: {each.reason}" for each in found)]
     only_definitions = content and set(content) <= {"service", "check", "watches"}
     more = ["-dev", "-enable-local-script-checks"] if only_definitions else []
     flags = parse_agent_flags([*more, f"-config-file={file}"])
     try:
-        prepare(flags, load_plugins(flags))
+        prepare(flags, load_plugins(flags, builtins))
     except ConfigError as problem:
         outcomes.append(str(problem))
     else:
@@ -1045,7 +1043,7 @@ def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str)
 
 
 def test_the_examples_of_the_repository_are_valid() -> None:
-    findings, mistakes = validate_paths([Path(__file__).parents[3] / "config.d"], filter_error)
+    findings, mistakes = validate_paths([Path(__file__).parents[3] / "config.d"])
     assert len([each for each in findings if each.subject.startswith("service ")]) == 2
     assert mistakes.found == []
 
@@ -1180,10 +1178,7 @@ def load_bytes(directory: Path, name: str, content: bytes) -> None:
     flags = AgentFlags(values={}, dev=True, paths=(str(directory / name),))
     with contextlib.suppress(ConfigError):
         load_flags(flags, host=HOST)
-    assert all(
-        "\n" not in str(each)
-        for each in validate_paths([directory / name], filter_error).mistakes.found
-    )
+    assert all("\n" not in str(each) for each in validate_paths([directory / name]).mistakes.found)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from registry import builtins
 from registry.config.loading import load_config
 from registry.hooks import ServiceTransform, hookimpl
 from registry.plugins import Plugins
@@ -32,7 +33,7 @@ class Transforms:
 
 @pytest.fixture
 def plugins() -> Iterator[Plugins]:
-    plugins = Plugins.load()
+    plugins = Plugins.load(builtins=builtins)
     yield plugins
     plugins.close()
 

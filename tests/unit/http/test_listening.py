@@ -27,8 +27,7 @@ LATE_MODULES = {
     "psutil",
     "registry.agent.node",
     "registry.http.server",
-    "registry.raft",
-    "registry.server",
+    "registry.server.server",
     "rocksdict",
     "starlette",
     "uvicorn",
@@ -39,7 +38,8 @@ import sys
 import registry.cli.commands.agent
 from registry.agent.process.startup import read_startup
 from registry.agent.process.listening import early_sockets
-read_startup(["-dev"])
+from registry import builtins
+read_startup(["-dev"], builtins)
 print(*sys.modules)
 """
 

@@ -16,6 +16,7 @@ import pytest
 from openapi_spec_validator import validate
 
 import registry.http
+from registry import builtins
 from registry.hooks import HttpRoute
 from registry.http import openapi, pipeline
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
@@ -220,7 +221,7 @@ async def handlers() -> Handlers:
     clock, backend = ManualClock(), InstantBackend()
     local = make_local(clock, backend=backend)
     make_sync(local, backend)
-    plugins = Plugins.load()
+    plugins = Plugins.load(builtins=builtins)
     facade = make_facade(local=local, plugins=plugins, backend=backend)
     router = core()
     return Handlers(facade, *TABLES, openapi.routes_of(router))

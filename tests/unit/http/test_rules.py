@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.agent.facade import Backend
+from registry.agent.protocols import Backend
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded

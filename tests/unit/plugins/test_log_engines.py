@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from registry import builtins
 from registry.agent.process.startup import prepare
 from registry.config.flags import parse_agent_flags
 from registry.errors import ConfigError
@@ -137,7 +138,7 @@ class Broken:
     ],
 )
 def test_an_unusable_engine_is_refused(role: str, engine: str, text: str, tmp_path: Path) -> None:
-    plugins = Plugins.load()
+    plugins = Plugins.load(builtins=builtins)
     plugins.add("db", Database())
     plugins.add("broken", Broken())
     flags = [role, "-bind=127.0.0.1", f"-data-dir={tmp_path}", f'-hcl=log_engine="{engine}"']

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry import builtins
 from registry.config.flags import AgentFlags
 from registry.config.loading import plugin_selection
 from registry.errors import ConfigError
@@ -206,16 +207,16 @@ def names(plugins: Plugins) -> list[str]:
     ],
 )
 def test_selection(directory: Path, selection: PluginSelection, expected: list[str]) -> None:
-    plugins = Plugins.load([directory], selection)
+    plugins = Plugins.load([directory], selection, builtins=builtins)
     assert names(plugins) == expected
-    whole = Plugins.load([directory])
+    whole = Plugins.load([directory], builtins=builtins)
     whole.narrow(selection)  # a selection from a later file has the same effect
     assert names(whole) == expected
 
 
 def test_selecting_an_unknown_plugin_is_refused(directory: Path) -> None:
     with pytest.raises(ConfigError, match=r"plugins.enable: there is no plugin 'd'; known are a, "):
-        Plugins.load([directory], PluginSelection(enable=("d",)))
+        Plugins.load([directory], PluginSelection(enable=("d",)), builtins=builtins)
 
 
 def test_sections_of_several_files_are_merged() -> None:

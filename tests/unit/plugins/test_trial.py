@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from registry import hooks
+from registry import builtins, hooks
 from registry.errors import ConfigError, StorageError
 from registry.hooks import hookimpl
 from registry.plugins import Plugins
@@ -67,7 +67,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
 
 
 def errors_of(plugin: object) -> list[str]:
-    plugins = Plugins.load([], PluginSelection(disable=("mine",)))
+    plugins = Plugins.load([], PluginSelection(disable=("mine",)), builtins=builtins)
     plugins.add("mine", plugin)
     try_out(plugins)
     (report,) = [each for each in plugins.report() if each["Name"] == "mine"]
@@ -123,7 +123,7 @@ def load(tmp_path: Path, text: str, **selection: Any) -> None:
     """Load and configure the plugins like an agent at its start."""
     (tmp_path / "mine.py").write_text(text)
     wanted = PluginSelection(require=("mine",), **selection)
-    plugins = Plugins.load([tmp_path], wanted)
+    plugins = Plugins.load([tmp_path], wanted, builtins=builtins)
     plugins.narrow(wanted)
     try:
         plugins.configure({})

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from registry.agent.checks import builtin_check_types
 from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, frame
 from registry.agent.checks.scheduler import run_once
 from registry.agent.clock import LoopClock
 from registry.agent.http_clients import ClientTls, HttpClients
+from registry.builtins import registry_check_types
 from registry.config.check_types import check_key
 from registry.config.decoding import DefinitionOrigin
 from registry.config.definition_bodies import check_body
@@ -28,7 +28,7 @@ from registry.values.durations import MILLISECOND, SECOND
 from support.local_agent import make_local
 from support.manual_clock import ManualClock
 
-KINDS = {kind.key: kind for kind in builtin_check_types()}
+KINDS = {kind.key: kind for kind in registry_check_types()}
 CLOSED = "127.0.0.1:9"
 
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from registry import builtins
 from registry.agent.checks.grpc import CHECK_TYPE
 from registry.agent.local.preparing import prepare_check
 from registry.agent.local.records import FROM_FILE
@@ -66,7 +67,7 @@ def test_news_ends_the_sleep_of_gossip() -> None:
 
 
 def test_the_caches_of_the_store(tmp_path: Path) -> None:
-    with closing(Plugins.load([])) as plugins:
+    with closing(Plugins.load([], builtins=builtins)) as plugins:
         for cache_mb, buffer_mb in ((8, 2), (256, 16)):
             store = open_store(AgentConfig(storage_cache_mb=cache_mb), tmp_path, plugins)
             assert isinstance(store, RocksStore)

@@ -9,6 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
+from registry import builtins
 from registry.agent.local.state import LocalState
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
@@ -41,7 +42,7 @@ async def local(clock: ManualClock, backend: InstantBackend) -> LocalState:
 async def api(
     serve: Serve, local: LocalState, backend: InstantBackend
 ) -> AsyncIterator[httpx.AsyncClient]:
-    plugins = Plugins.load()
+    plugins = Plugins.load(builtins=builtins)
     server = await serve(local=local, plugins=plugins, backend=backend)
     async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:
         yield client

@@ -14,6 +14,7 @@ import httpx
 import msgspec
 import pytest
 
+from registry import builtins
 from registry.agent.gossip.events import AgentEvent
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import (
@@ -236,7 +237,7 @@ async def test_reload_and_leave_do_what_the_agent_does(serve: Any) -> None:
 
 
 async def test_plugins_are_listed(serve: Any) -> None:
-    plugins = Plugins.load()
+    plugins = Plugins.load(builtins=builtins)
     async with session_of(await serve(plugins=plugins)) as session:
         (reported,) = (await session.get("/v1/agent/plugins")).json()
     assert (reported["Name"], reported["Source"]) == ("builtin", "builtin")

@@ -2,31 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from registry import builtins
 from registry.agent.local.preparing import service_checks
 from registry.agent.process.startup import load_plugins, start_errors
-from registry.config.definitions import WatchDefinition
 from registry.config.files import ConfigSource, read_paths
 from registry.config.findings import Finding, Verdict
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
 from registry.config.mistakes import HostProblem, Mistakes
 from registry.errors import ConfigError
+from registry.http.shapes.watch_data import filter_error
 from registry.plugins import Plugins
 
 #: A file with one of these keys describes an agent, so it must be complete.
 _KEYS_OF_AN_AGENT = {"data_dir", "server", "datacenter", "node_name", "bind_addr", "retry_join"}
 #: What a part of a configuration may expect from the rest.
 _REST = {"data_dir": "/nonexistent", "bind_addr": "127.0.0.1", "enable_local_script_checks": True}
-
-#: Returns what is wrong with the filter of a watch, or None.
-FilterError = Callable[[WatchDefinition], str | None]
 
 
 class Validation(NamedTuple):
@@ -38,7 +36,6 @@ class Validation(NamedTuple):
 
 def validate_paths(
     paths: Sequence[str | Path],
-    filter_error: FilterError,
     config_format: str = "",
     plugin_dirs: Sequence[str] = (),
 ) -> Validation:
@@ -53,7 +50,7 @@ def validate_paths(
         plugin_dirs=tuple(plugin_dirs),
     )
     try:
-        with closing(load_plugins(flags)) as plugins:
+        with closing(load_plugins(flags, builtins)) as plugins:
             if _is_only_a_part(flags, plugins):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
@@ -64,7 +61,7 @@ def validate_paths(
         return Validation(list(map(_failure, error.problems)), Mistakes(list(error.problems)))
     loaded, sources, mistakes, _ = examination
     findings = [*map(_failure, mistakes.found), *loaded.findings, *_keys(sources)]
-    findings += _invalid_filters(loaded, filter_error)
+    findings += _invalid_filters(loaded)
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
@@ -102,7 +99,7 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
             mistakes.add(located(sources, problem))
 
 
-def _invalid_filters(loaded: LoadedConfig, filter_error: FilterError) -> Iterator[Finding]:
+def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
     """Yield the watches whose handler is never called. As in Consul, the agent still starts."""
     findings = (each for each in loaded.definition_findings if each.subject.startswith("watch "))
     for watch, finding in zip(loaded.watches, findings, strict=True):

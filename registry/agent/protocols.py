@@ -1,0 +1,111 @@
+"""The interfaces through which the parts of an agent reach servers, members and rights."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Protocol, TypeVar
+
+from registry.acl.rights import Rights
+from registry.server.rpc.calls import Call, DatacenterServers
+from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.values.coordinates import Coordinate
+from registry.values.gossip_keys import KeyOperation, PoolKeys
+from registry.values.members import Member
+
+T = TypeVar("T")
+
+
+class Backend(Protocol):
+    """Executes reads and writes of the replicated state, on this server or through RPC."""
+
+    def acting_as(self, token: str) -> Backend:
+        """Return a backend whose requests carry this token. Without a token they are anonymous.
+
+        With access control, each request may raise `PermissionDenied` or `TokenNotFound`.
+        """
+        ...
+
+    async def write(self, command: Command) -> Any:
+        """Return the command's result after it is committed and applied.
+
+        A `Refused` is returned, not raised. Raises `NoLeader`, `Overloaded`, `TooLarge`,
+        `OutcomeUnknown`, `TimedOut`.
+        """
+        ...
+
+    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        """Read with the requested consistency. Blocks until the index exceeds `options.min_index`.
+
+        Raises `NoLeader`. Cancelling this call (the client disconnected) ends a blocking read at
+        once.
+        """
+        ...
+
+    async def ask(self, call: Call[T]) -> T:
+        """Return the answer of a server, or of the leader if only it can answer.
+
+        Raises `NoLeader` if none answers, and the errors that the type of the call names.
+        """
+        ...
+
+    def statistics(self) -> dict[str, dict[str, str]]:
+        """Return the blocks "consul", "raft", "runtime" … of Stats in `/v1/agent/self`."""
+        ...
+
+
+class Membership(Protocol):
+    """The gossip pools of this agent. The implementation binds the serf ports."""
+
+    def members(self, *, wan: bool = False) -> list[Member]: ...
+    def local_member(self) -> Member: ...
+    def coordinate(self) -> Coordinate:
+        """Return this node's network coordinate, or the origin before the first measurement."""
+        ...
+
+    def statistics(self, *, wan: bool = False) -> dict[str, str]:
+        """Return the block "serf_lan" or "serf_wan" of Stats; empty if this agent is not in the
+        pool."""
+        ...
+
+    async def join(self, address: str, *, wan: bool = False) -> int:
+        """Contact one address and return the number of nodes reached. Raises `Unavailable`."""
+        ...
+
+    async def force_leave(self, node: str, *, prune: bool = False, wan: bool = False) -> None:
+        """Mark a failed member as left. Raises `NotFound` if no member has that name."""
+        ...
+
+    async def keys(
+        self, operation: KeyOperation, key: bytes = b"", *, relay_factor: int = 0, token: str = ""
+    ) -> list[PoolKeys]:
+        """List, install, use or remove a gossip key in each pool of this agent, the WAN pool first.
+
+        Empty if gossip is not encrypted. A client agent asks a server, with `token`.
+        """
+        ...
+
+
+class Datacenters(Protocol):
+    """Access to other datacenters. Their names are in lower case."""
+
+    def path(self, name: str) -> Backend | None:
+        """Return the backend of another datacenter, or None if the datacenter is unknown.
+
+        A client agent does not know the datacenters: it returns a backend that may raise `NoPath`.
+        """
+        ...
+
+    async def known(self) -> list[DatacenterServers]:
+        """Return all datacenters, nearest first; empty if there is no WAN pool."""
+        ...
+
+
+class RightsSource(Protocol):
+    """The rights of tokens: `registry.agent.access.resolver.TokenResolver`."""
+
+    async def run(self) -> None: ...
+    async def rights(self, token: str) -> Rights: ...
+    def following(
+        self, token: str, rights: Rights, changed: Callable[[], None]
+    ) -> AbstractContextManager[None]: ...

@@ -1,0 +1,10 @@
+"""The whole program: joins the agent with its front ends and the built-in features.
+
+The commands that do not send HTTP requests start here.
+
+    agent              `registry agent`: reads the configuration, opens the ports and runs
+    front_ends         the HTTP and DNS servers, as the agent receives them
+    validation         `registry validate`
+    plugins            loads the plugins with the built-in features, without an agent
+    snapshot_records   `registry snapshot inspect` and `decode`
+"""

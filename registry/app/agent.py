@@ -1,0 +1,57 @@
+"""Runs an agent in this process.
+
+A restart should disturb clients only for a moment, and most of the start is spent on importing
+modules. So the agent first reads its configuration and opens the HTTP sockets. From then on clients
+wait for an answer instead of being refused (`registry.agent.process.listening`). After a successful
+run, the process skips the clean-up of the interpreter.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from registry import builtins
+from registry.agent.process.collector import collect_new_objects_only
+from registry.agent.process.listening import early_sockets
+from registry.agent.process.signals import EarlySignals, ignore_reloads
+from registry.agent.process.startup import read_startup
+from registry.config.files import wait_for_watching_threads
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run an agent with the arguments after `registry agent`, and return its exit status.
+
+    Raises `RegistryError`, or `registry.goflags.HelpWanted`.
+    """
+    status_of_run: list[int] = []
+    with EarlySignals() as signals:
+        atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
+        collect_new_objects_only()
+        startup = read_startup(arguments, builtins)
+        with early_sockets(startup.loaded.config) as sockets:
+            # Clients can connect while the rest of the program loads.
+            from registry.agent.process.main import run_agent
+            from registry.app.front_ends import front_ends
+
+            status = run_agent(startup, front_ends(sockets), signals)
+        status_of_run.append(status)
+        return status
+
+
+def _end_quickly(status_of_run: list[int]) -> None:
+    """End the process without the interpreter's clean-up, which takes a tenth of a second or more.
+
+    Called after all threads and all other `atexit` functions have ended. After a failure the list
+    is empty, and the process ends as usual.
+    """
+    if status_of_run:
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(OSError):
+                stream.flush()
+        os._exit(status_of_run[0])
+    ignore_reloads()
+    wait_for_watching_threads()

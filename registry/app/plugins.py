@@ -1,0 +1,14 @@
+"""Plugins for commands that run without an agent."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from registry import builtins
+from registry.plugins import Plugins
+
+
+def load_all(plugin_dirs: Sequence[str] = ()) -> Plugins:
+    """Load the built-in features, the installed plugins and those in these directories."""
+    return Plugins.load([Path(path) for path in plugin_dirs], builtins=builtins)

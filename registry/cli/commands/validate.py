@@ -1,0 +1,55 @@
+"""`validate`: examines configuration files without an agent."""
+
+from __future__ import annotations
+
+import sys
+
+from registry.app.validation import validate_paths
+from registry.cli.command import CommandError, Invocation, command
+from registry.cli.commands.local import FORMAT_FLAG
+from registry.cli.findings_report import print_json, print_report
+from registry.errors import ConfigError
+from registry.goflags import Flag, switch
+
+
+@command(
+    "validate [options] FILE_OR_DIRECTORY...",
+    Flag("config-format", "Read every file as hcl or json.", default=""),
+    Flag("plugin-dir", "Load plugins from here too; repeatable.", repeat=True, metavar="path"),
+    switch("quiet", "Print only errors."),
+    FORMAT_FLAG,
+    http="",
+)
+def validate(call: Invocation) -> int:
+    """Reports what an agent would do with configuration files and directories.
+
+    It lists what works, what is translated, what has no effect and what will fail. In a pipe, a
+    configuration in which everything works gives only the last line. Files, addresses and users
+    that this host lacks are named, but do not make the configuration invalid. Files that only add
+    definitions or some keys to an agent need no data_dir.
+    """
+
+    if not call.arguments:
+        raise CommandError("Must specify at least one config file or directory")
+    if call["format"] not in ("pretty", "json"):
+        raise CommandError(f"Unknown format: {call['format']}")
+    try:
+        findings, mistakes = validate_paths(
+            call.arguments, call["config-format"], call["plugin-dir"]
+        )
+    except ConfigError as error:
+        raise CommandError("-config-format must be either 'hcl' or 'json") from error
+    if call["format"] == "json":
+        print_json(findings, mistakes.found)
+        return 1 if mistakes.found else 0
+    if not call["quiet"]:
+        print_report(findings)
+    if mistakes.found:
+        # Both outputs on one screen would show each mistake twice.
+        is_shown = sys.stdout.isatty() and sys.stderr.isatty() and not call["quiet"]
+        details = 'see "Will fail" above' if is_shown else mistakes.error.text()
+        sys.stdout.flush()
+        raise CommandError(f"Config validation failed: {details}")
+    if not call["quiet"]:
+        print("Configuration is valid!")
+    return 0

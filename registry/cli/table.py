@@ -1,0 +1,148 @@
+"""The names of all commands and groups.
+
+The module of a command is imported when the command runs, so `registry kv get` does not import the
+agent, and a help text needs only this table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from importlib import import_module
+
+from registry.cli.command import DEFINED, CommandSpec
+
+#: Command -> (module, summary). In a name with several words, the first words are groups. A module
+#: is in `registry.cli.commands`, unless its name starts with another package of `registry.cli`.
+COMMANDS = {
+    "acl auth-method create": ("acl.auth_methods", "Create an auth method"),
+    "acl auth-method delete": ("acl.auth_methods", "Delete an auth method"),
+    "acl auth-method list": ("acl.auth_methods", "List auth methods"),
+    "acl auth-method read": ("acl.auth_methods", "Show an auth method"),
+    "acl auth-method update": ("acl.auth_methods", "Change an auth method"),
+    "acl binding-rule create": ("acl.binding_rules", "Create a binding rule"),
+    "acl binding-rule delete": ("acl.binding_rules", "Delete a binding rule"),
+    "acl binding-rule list": ("acl.binding_rules", "List binding rules"),
+    "acl binding-rule read": ("acl.binding_rules", "Show a binding rule"),
+    "acl binding-rule update": ("acl.binding_rules", "Change a binding rule"),
+    "acl bootstrap": ("acl.tokens", "Create the first token"),
+    "acl explain": ("acl.explain", "Say what a token may do, and why"),
+    "acl policy create": ("acl.policies", "Create a policy"),
+    "acl policy delete": ("acl.policies", "Delete a policy"),
+    "acl policy list": ("acl.policies", "List policies"),
+    "acl policy read": ("acl.policies", "Show a policy"),
+    "acl policy update": ("acl.policies", "Change a policy"),
+    "acl role create": ("acl.roles", "Create a role"),
+    "acl role delete": ("acl.roles", "Delete a role"),
+    "acl role list": ("acl.roles", "List roles"),
+    "acl role read": ("acl.roles", "Show a role"),
+    "acl role update": ("acl.roles", "Change a role"),
+    "acl set-agent-token": ("acl.tokens", "Give a token to an agent"),
+    "acl suggest": ("acl.explain", "Write the smallest policy for what a token did"),
+    "acl templated-policy list": ("acl.templates", "List templated policies"),
+    "acl templated-policy preview": ("acl.templates", "Show the rules of a templated policy"),
+    "acl templated-policy read": ("acl.templates", "Show a templated policy"),
+    "acl token clone": ("acl.tokens", "Copy a token"),
+    "acl token create": ("acl.tokens", "Create a token"),
+    "acl token delete": ("acl.tokens", "Delete a token"),
+    "acl token list": ("acl.tokens", "List tokens"),
+    "acl token read": ("acl.tokens", "Show a token"),
+    "acl token update": ("acl.tokens", "Change a token"),
+    "acl translate-rules": ("acl.policies", "Convert the rules of a legacy token"),
+    "agent": ("agent", "Run an agent"),
+    "catalog datacenters": ("catalog", "List datacenters"),
+    "catalog nodes": ("catalog", "List nodes"),
+    "catalog services": ("catalog", "List services"),
+    "config delete": ("config_entries", "Delete a configuration entry"),
+    "config list": ("config_entries", "List the configuration entries of a kind"),
+    "config read": ("config_entries", "Show a configuration entry"),
+    "config write": ("config_entries", "Create or replace a configuration entry"),
+    "debug": ("debug", "Collect information for troubleshooting"),
+    "docs": ("docs", "Read the documentation"),
+    "event": ("event", "Send a user event"),
+    "exec": ("remote_exec", "Run a command on many nodes"),
+    "force-leave": ("cluster", "Mark a failed member as left"),
+    "info": ("cluster", "Show statistics of an agent"),
+    "join": ("cluster", "Tell an agent to join a cluster"),
+    "keygen": ("local", "Make a gossip encryption key"),
+    "keyring": ("keyring", "Manage gossip encryption keys"),
+    "kv delete": ("kv", "Delete a key or a prefix"),
+    "kv export": ("kv", "Print a prefix as JSON"),
+    "kv get": ("kv", "Read keys"),
+    "kv import": ("kv_import", "Import the output of kv export"),
+    "kv put": ("kv", "Write a key"),
+    "leave": ("cluster", "Make an agent leave gracefully"),
+    "lock": ("lock", "Run a program while holding a lock"),
+    "login": ("acl.login", "Exchange a bearer token for an ACL token"),
+    "logout": ("acl.login", "Destroy a token from login"),
+    "maint": ("maint", "Show or switch maintenance mode"),
+    "members": ("cluster", "List the members of the cluster"),
+    "monitor": ("cluster", "Follow the log of an agent"),
+    "operator autopilot get-config": ("operator", "Show the settings of autopilot"),
+    "operator autopilot set-config": ("operator", "Change the settings of autopilot"),
+    "operator autopilot state": ("operator", "Show the health and the role of each server"),
+    "operator migrate": ("operator", "Move the log to PostgreSQL, etcd or Raft"),
+    "operator ok-to-stop": ("operator", "Tell whether an agent can be stopped now"),
+    "operator raft list-peers": ("operator", "List the servers in the Raft configuration"),
+    "operator raft remove-peer": ("operator", "Remove a server from the Raft configuration"),
+    "operator raft transfer-leader": ("operator", "Make another server the leader"),
+    "operator usage instances": ("usage", "Count nodes, services and instances"),
+    "plugins check": ("plugins", "Test plugins without an agent"),
+    "plugins info": ("plugins", "Show one plugin of an agent"),
+    "plugins list": ("plugins", "List the plugins of an agent"),
+    "plugins new": ("new_plugin", "Create the package of a new plugin"),
+    "reload": ("cluster", "Make an agent read its configuration again"),
+    "rtt": ("rtt", "Estimate the round-trip time between two nodes"),
+    "services deregister": ("services", "Deregister services from the agent"),
+    "services register": ("services", "Register services with the agent"),
+    "snapshot decode": ("snapshot_content", "Print the content of a snapshot file as JSON"),
+    "snapshot inspect": ("snapshot_content", "Verify and describe a snapshot file"),
+    "snapshot restore": ("snapshot", "Replace the state with a snapshot file"),
+    "snapshot save": ("snapshot", "Save the state into a file"),
+    "tls ca create": ("tls.create", "Create a certificate authority"),
+    "tls cert create": ("tls.create", "Create a certificate for an agent or a client"),
+    "validate": ("validate", "Check configuration files"),
+    "version": ("local", "Show the version"),
+    "watch": ("watch", "Print a view once, or run a program on each change"),
+}
+
+GROUPS = {
+    "acl": "Manage access control",
+    "acl auth-method": "Manage the methods that verify logins",
+    "acl binding-rule": "Manage the rules that give rights to logins",
+    "acl policy": "Manage policies",
+    "acl role": "Manage roles",
+    "acl templated-policy": "Show the built-in templates of policies",
+    "acl token": "Manage tokens",
+    "catalog": "Query the catalog",
+    "config": "Work with configuration entries",
+    "kv": "Work with the key-value store",
+    "operator": "Manage the servers of a cluster",
+    "operator autopilot": "Show or change the settings of autopilot",
+    "operator raft": "Show or change the Raft configuration",
+    "operator usage": "Count what is registered",
+    "plugins": "Show, test and create plugins",
+    "services": "Work with an agent's services",
+    "snapshot": "Save, inspect and restore the state of the servers",
+    "tls": "Create certificates",
+    "tls ca": "Create certificate authorities",
+    "tls cert": "Create certificates that an authority has signed",
+}
+
+#: The largest number of words in the name of a command or group.
+NAME_WORDS_MAX = 3
+
+
+def longest_name(words: Sequence[str], names: Container[str]) -> str:
+    """The longest of these names that the words start with, or ""."""
+    for length in range(NAME_WORDS_MAX, 0, -1):
+        name = " ".join(words[:length])
+        if name in names:
+            return name
+    return ""
+
+
+def load(name: str) -> CommandSpec:
+    """Import the module of a command and return the command."""
+    module = COMMANDS[name][0]
+    import_module(f"registry.cli.{module}" if "." in module else f"registry.cli.commands.{module}")
+    return DEFINED[name]
