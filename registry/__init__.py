@@ -1,6 +1,6 @@
 """A service registry and config server: Consul's API on a small core that plugins extend.
 
-Start with `registry.hooks` (the extension points), `registry.agent.node` (how a node is assembled)
+Start with `registry.hooks` (the extension points), `registry.agent.build` (how a node is assembled)
 and `registry.state` (the replicated data). This module imports nothing, so that the command line
 starts fast.
 """

@@ -1,7 +1,8 @@
 """The agent: the process that runs on every node.
 
-`process.main` starts the process. `node` creates the parts of an agent, connects them, and stops
-them in reverse order: the store, the server, local services and checks (`local`, `checks`),
-anti-entropy, gossip, watches, telemetry, and the front ends (HTTP and DNS). The front ends see only
-`facade`. `registry.config` reads the configuration; `reloading` applies a new one.
+`process.main` starts the process. `build` creates the parts of an agent and connects them: the
+store, the server, local services and checks (`local`, `checks`), anti-entropy, gossip, watches,
+telemetry, and the front ends (HTTP and DNS). `node` starts them, and stops them in reverse order.
+The front ends see only `facade`. `registry.config` reads the configuration; `reloading` applies a
+new one.
 """

@@ -79,7 +79,7 @@ class ClientBackend:
         rate: float = -1,
         burst: int = 1000,
         rng: random.Random | None = None,
-        count: Callable[[str], None] = lambda name: None,
+        count: Callable[[str], None],
     ) -> None:
         """`rate` and `burst` limit the requests of this agent (`limits.rpc_rate`).
 

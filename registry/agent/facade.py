@@ -30,7 +30,7 @@ _BOUND_MAX, _TOKEN_LENGTH_MAX = 4096, 256
 
 @dataclass(slots=True)
 class AgentFacade:
-    """The interface of an agent for its front ends, watches and plugins. `registry.agent.node`
+    """The interface of an agent for its front ends, watches and plugins. `registry.agent.build`
     creates it."""
 
     config: AgentConfig
@@ -39,6 +39,8 @@ class AgentFacade:
     datacenter: str
     backend: Backend
     local: LocalState
+    #: Writes the changes of `local` to the catalog now, if possible.
+    sync_local: Callable[[], Awaitable[None]]
     membership: Membership
     datacenters: Datacenters
     plugins: Plugins

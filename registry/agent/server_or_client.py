@@ -1,7 +1,7 @@
 """The role of an agent in its cluster: a server with store and consensus, or a client.
 
-Each role provides a backend for the facade, handles changes of members in the LAN pool, and has its
-own steps before the agent leaves.
+Each role provides a backend for the facade and the gossip pools, follows the members of the LAN
+pool, and has its own steps before the agent leaves.
 """
 
 from __future__ import annotations
@@ -10,15 +10,16 @@ import asyncio
 import logging
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from registry.agent.autopilot import configured_autopilot
+from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
-from registry.agent.gossip.pool_settings import announced_level
+from registry.agent.gossip.pool_settings import announced_level, lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.anti_entropy import node_registration
@@ -30,6 +31,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
 from registry.plugins import Plugins
+from registry.plugins.log_engines import log_mismatch, log_opener
 from registry.private_files import remove_tree
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import Configuration, Segment
@@ -61,9 +63,6 @@ from registry.storage.store import CachingStore, Store
 from registry.tasks import task_group
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import Member, MemberStatus
-
-if TYPE_CHECKING:
-    from registry.agent.client_backend import ClientBackend
 from registry.values.retries import OUTAGE_S_MAX
 
 logger = logging.getLogger("registry.agent")
@@ -89,10 +88,7 @@ class AgentRole:
     backend: Backend
     datacenters: Datacenters
     security: RpcSecurity
-
-    def known_servers(self) -> Mapping[str, str]:
-        """See `PoolSettings.known_servers`."""
-        return {}
+    pools: Pools
 
     async def run(self) -> None:
         """Serve until cancelled. Raises errors after which the process must end."""
@@ -102,15 +98,12 @@ class AgentRole:
         """Return the backend for the front ends, to which the rate limits apply."""
         return self.backend
 
-    def use_pools(self, pools: Pools) -> None:
+    def pools_started(self) -> None:
         """Start using the members and the keys of the pools, which are running now."""
-        self.security.lan_keys = pools.lan.keys
-        if pools.wan is not None:
-            self.security.wan_keys = pools.wan.keys
+        self.security.lan_keys = self.pools.lan.keys
+        if self.pools.wan is not None:
+            self.security.wan_keys = self.pools.wan.keys
         self.security.keys_loaded.set()
-
-    def member_changed(self, member: Member) -> None:
-        """Handle a change of a member in the LAN pool; must not block."""
 
     def use_plugins(self, plugins: Plugins) -> None:
         """Update after the contributions of plugins changed."""
@@ -144,15 +137,14 @@ class ClientRole(AgentRole):
 
     backend: ClientBackend
 
-    def __init__(self, config: AgentConfig, metrics: Metrics, data_dir: Path | None = None) -> None:
+    def __init__(
+        self, config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
+    ) -> None:
         self._cluster = ClusterFile(config.node_name, data_dir)
         self._datacenter = config.datacenter
-        self._pools: Pools | None = None
         self._is_update_due = False
         self._is_open_unreported = not config.acl.enabled
         self.security = RpcSecurity(security_rules(config))
-        from registry.agent.client_backend import ClientBackend  # late: no server needs it
-
         self._connections = Pool(
             Hello(datacenter=config.datacenter, node=config.node_name),
             RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
@@ -166,30 +158,32 @@ class ClientRole(AgentRole):
             burst=config.limits.rpc_max_burst,
             count=metrics.count,
         )
-
-    def known_servers(self) -> Mapping[str, str]:
-        return self._cluster.servers
+        lan = lan_settings(config, node_id, data_dir, metrics)
+        self.pools = Pools(
+            replace(lan, known_servers=self._cluster.servers),
+            None,
+            datacenter=config.datacenter,
+            ask_server_for_keys=self.backend.ask,
+        )
+        self.pools.member_changes.subscribe(self._member_changed)
 
     async def run(self) -> None:
         async with task_group() as group:
             group.create_task(self._cluster.run())
             await self.backend.run()
 
-    def use_pools(self, pools: Pools) -> None:
-        super().use_pools(pools)
-        self._pools = pools
-        pools.ask_server_for_keys = self.backend.ask
-        pools.enter_cluster(self._cluster.id)
+    def pools_started(self) -> None:
+        super().pools_started()
+        self.pools.enter_cluster(self._cluster.id)
         self._update()
 
     def _check_server(self, address: str) -> None:
         """A server has refused this agent. Gossip alone may need minutes to notice the change."""
-        if self._pools is not None:
-            for member in self._pools.members():
-                if (server := server_of(member)) and server.rpc_address == address:
-                    self._pools.lan.reconnect(member)
+        for member in self.pools.members():
+            if (server := server_of(member)) and server.rpc_address == address:
+                self.pools.lan.reconnect(member)
 
-    def member_changed(self, member: Member) -> None:
+    def _member_changed(self, member: Member) -> None:
         self._cluster.member_changed(member)
         self._connections.cluster = self._cluster.id
         server = server_of(member)
@@ -203,9 +197,7 @@ class ClientRole(AgentRole):
 
     def _update(self) -> None:
         self._is_update_due = False
-        if self._pools is None:
-            return
-        members = self._pools.members()
+        members = self.pools.members()
         servers = servers_of(members, self._datacenter)
         # A server may refute a forced leave, and no event reports that it is alive again.
         alive = [
@@ -231,7 +223,7 @@ class ClientRole(AgentRole):
         self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
 
     async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
-        from registry.agent.encryption.applicant import CertificateApplicant  # late: loads slowly
+        from registry.agent.encryption.applicant import CertificateApplicant  # loads cryptography
 
         await CertificateApplicant(agent, self.backend, self.security, on_renewed).run()
 
@@ -262,12 +254,12 @@ class ServerRole(AgentRole):
         self._store = store
         self._metrics = metrics
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
-        self._pools: Pools | None = None
         try:
             machine = _open_state(config, node_id, data_dir, store)
+            self.pools = _server_pools(config, node_id, data_dir, metrics)
             self._issuer = None
             if config.auto_encrypt.allow_tls:
-                from registry.agent.encryption.issuer import CertificateIssuer  # late: loads slowly
+                from registry.agent.encryption.issuer import CertificateIssuer  # loads cryptography
 
                 self._issuer = CertificateIssuer(machine.reader, config)
             issued = self._issuer.context if self._issuer else None
@@ -275,7 +267,7 @@ class ServerRole(AgentRole):
             settings = server_settings(config, node_id, data_dir, self.security)
             engines = _LogEngines(plugins, config.first_engine)
             host = Host(
-                gossip=ServerGossip(settings.facts.as_member(), lambda: self._pools),
+                gossip=ServerGossip(settings.facts.as_member(), self.pools),
                 plugins=_server_plugins(config, plugins),
                 recorder=metrics,
                 limit=self._limits.admit,
@@ -293,6 +285,7 @@ class ServerRole(AgentRole):
             self._store.close()
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
+        self.pools.member_changes.subscribe(self.server.member_changed)
         ServerGauges(self.server, metrics)
         self._plugins, self._secrets = plugins, config.secrets
         self._renew_sealer()
@@ -300,23 +293,19 @@ class ServerRole(AgentRole):
     async def run(self) -> None:
         await self.server.run()
 
-    def use_pools(self, pools: Pools) -> None:
-        super().use_pools(pools)
+    def pools_started(self) -> None:
+        super().pools_started()
 
         def enter_cluster(topics: frozenset[Topic]) -> None:
             if cluster.TOPIC in topics or ALL in topics:
                 identity = cluster.cluster_identity(self.server.machine.reader)
                 self.server.network.enter_cluster(identity.id)
-                pools.enter_cluster(identity.id, identity.restored_from)
+                self.pools.enter_cluster(identity.id, identity.restored_from)
 
         enter_cluster(frozenset({ALL}))
         self.server.machine.topics.listen(enter_cluster)
-        self._pools = pools
-        for member in pools.members():
+        for member in self.pools.members():
             self.server.member_changed(member)
-
-    def member_changed(self, member: Member) -> None:
-        self.server.member_changed(member)
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))
@@ -459,6 +448,14 @@ def server_settings(
     )
 
 
+def _server_pools(
+    config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
+) -> Pools:
+    lan = lan_settings(config, node_id, data_dir, metrics)
+    wan = wan_settings(config, node_id, data_dir, metrics) if config.ports.serf_wan > 0 else None
+    return Pools(lan, wan, datacenter=config.datacenter, ask_server_for_keys=None)
+
+
 def _server_plugins(config: AgentConfig, plugins: Plugins) -> ServerPlugins:
     return ServerPlugins(
         sinks=plugins.change_sinks(),
@@ -476,14 +473,10 @@ class _LogEngines:
         plugins.log_engines()  # asks the plugins now, not while the server runs
 
     async def open_log(self, engine: str, name: str) -> ExternalLog:
-        from registry.plugins.log_engines import log_opener  # late: most clusters use Raft
-
         return await log_opener(self._plugins, engine)(name)
 
     def report_mismatch(self, configuration: Configuration) -> None:
         if configuration.servers and configuration.segment.engine != self._in_use:
-            from registry.plugins.log_engines import log_mismatch
-
             self._in_use = configuration.segment.engine
             log_mismatch(self._plugins, self._configured or "raft", self._in_use or "raft")
 

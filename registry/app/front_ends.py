@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from registry.agent.node import FrontEnds
+from registry.agent.build import FrontEnds
 from registry.agent.process.listening import OpenSockets
 from registry.dns import DnsServer
 from registry.http.server import HttpServer

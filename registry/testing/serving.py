@@ -92,6 +92,7 @@ def make_facade(
         datacenter="dc1",
         backend=backend or InstantBackend(),
         local=local,
+        sync_local=more.pop("sync_local", _nothing),
         membership=more.pop("membership", None) or OneMember(),
         datacenters=more.pop("datacenters", None) or NoDatacenters(),
         plugins=cast("Any", plugins),

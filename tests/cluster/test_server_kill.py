@@ -20,6 +20,7 @@ import pytest
 
 import support
 from registry.agent.client_backend import ClientBackend
+from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NoLeader, OutcomeUnknown, RegistryError
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
@@ -140,7 +141,7 @@ async def test_acknowledged_writes_survive_killed_leaders(
     servers: list[ServerProcess], capsys: pytest.CaptureFixture[str]
 ) -> None:
     rng = random.Random(SEED)
-    client = ClientBackend(Pool(Hello("dc1", "test")))
+    client = ClientBackend(Pool(Hello("dc1", "test")), count=Metrics().count)
     client.set_servers([server.address for server in servers])
     writers = [Writer(client, number) for number in range(WRITERS)]
     loop = asyncio.get_running_loop()
@@ -190,7 +191,7 @@ async def test_a_paused_leader_is_replaced_and_returns_no_stale_reads(
 
     After it resumes, it still believes that it is the leader for a moment.
     """
-    client = ClientBackend(Pool(Hello("dc1", "test")))
+    client = ClientBackend(Pool(Hello("dc1", "test")), count=Metrics().count)
     client.set_servers([server.address for server in servers])
     writers = [Writer(client, number) for number in range(8)]
     loop = asyncio.get_running_loop()
@@ -198,7 +199,7 @@ async def test_a_paused_leader_is_replaced_and_returns_no_stale_reads(
         running = group.create_task(client.run())
         await asyncio.sleep(0)
         leader = await leader_of(client, servers)
-        old = ClientBackend(Pool(Hello("dc1", "old")))
+        old = ClientBackend(Pool(Hello("dc1", "old")), count=Metrics().count)
         old.set_servers([leader.address])
         running_old = group.create_task(old.run())
         writing = [group.create_task(writer.run()) for writer in writers]
@@ -247,7 +248,7 @@ def _after(writers: list[Writer], moment: float) -> list[float]:
 
 async def _rejoined(client: ClientBackend, server: ServerProcess) -> None:
     """Wait until the restarted server works again, so that the next kill leaves a quorum."""
-    other = ClientBackend(Pool(Hello("dc1", "probe")), hold_timeout_s=20)
+    other = ClientBackend(Pool(Hello("dc1", "probe")), count=Metrics().count, hold_timeout_s=20)
     other.set_servers([server.address])
     async with asyncio.TaskGroup() as group:
         running = group.create_task(other.run())

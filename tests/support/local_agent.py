@@ -43,7 +43,13 @@ def make_local(
 
 
 def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
-    return AntiEntropy(local, backend, NODE.id, **options)
+    alone: dict[str, Any] = {
+        "cluster_size": lambda: 1,
+        "orders": None,
+        "announce": lambda _: None,
+        "has_caught_up": asyncio.Event(),
+    }
+    return AntiEntropy(local, backend, NODE.id, **alone | options)
 
 
 @asynccontextmanager

@@ -226,6 +226,7 @@ async def client_of(addresses: list[str], **options: Any) -> AsyncIterator[Clien
         Hello(DATACENTER, "client"), RpcPoolSettings(ping_interval_s=0.1, silence_max_s=0.4)
     )
     options.setdefault("hold_timeout_s", HOLD_S)
+    options.setdefault("count", lambda name: None)
     backend = ClientBackend(pool, rng=random.Random(options.pop("seed", 1)), **options)
     backend.set_servers(addresses)
     async with asyncio.TaskGroup() as group:

@@ -28,6 +28,7 @@ from registry.values.certificate_expiry import EXPIRY_TAGS
 from registry.values.coordinates import Coordinate
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 
@@ -38,9 +39,8 @@ FLOOD_INTERVAL_S = 60.0
 class Pools:
     """Implements `registry.agent.protocols.Membership`. Call `start`, then `run` in a task.
 
-    Args:
-        on_member: called for each change in the LAN pool, in order; must not block.
-        on_event: called with name and payload of each user event in the LAN pool.
+    Client agents pass `ask_server_for_keys`: they change keys through a server, which is also in
+    the WAN pool.
     """
 
     def __init__(
@@ -49,17 +49,17 @@ class Pools:
         wan: PoolSettings | None,
         *,
         datacenter: str,
-        on_member: Callable[[Member], None],
-        on_event: Callable[[str, bytes], None],
+        ask_server_for_keys: Callable[[KeysCall, str], Awaitable[list[PoolKeys]]] | None,
     ) -> None:
         self._datacenter = datacenter
-        self._on_member = on_member
-        self._on_event = on_event
+        self._ask_server_for_keys = ask_server_for_keys
+        #: Each change and each user event in the LAN pool, in order. Subscribers must not block.
+        self.member_changes = Publisher[Member]()
+        self.user_events = Publisher[UserEvent]()
+        self.has_started = False
         self.lan = GossipPool(lan)
         self.wan = GossipPool(wan) if wan is not None else None
         self.missing_servers = MissingServers(is_server=read_server(lan.tags) is not None)
-        #: For client agents: changes keys through a server, which is also in the WAN pool.
-        self.ask_server_for_keys: Callable[[KeysCall, str], Awaitable[list[PoolKeys]]] | None = None
 
     async def start(self) -> None:
         """Bind the ports. Raises `ConfigError` with one line if a port is in use."""
@@ -70,6 +70,7 @@ class Pools:
             except BaseException:
                 self.lan.close()
                 raise
+        self.has_started = True
 
     async def run(self) -> None:
         """Run both pools until they are left, or cancelled."""
@@ -130,11 +131,11 @@ class Pools:
                         member = msgspec.structs.replace(member, status=MemberStatus.REAPED)
                     self._member_changed(member)
                 elif isinstance(event, UserEvent):
-                    self._on_event(event.name, event.payload)
+                    self.user_events.publish(event)
 
     def _member_changed(self, member: Member) -> None:
         self.missing_servers.member_changed(member)
-        self._on_member(member)
+        self.member_changes.publish(member)
 
     async def _flood(self, wan: GossipPool) -> None:
         """Add servers of the LAN pool to the WAN pool, after changes and at intervals."""
@@ -208,10 +209,10 @@ class Pools:
     ) -> list[PoolKeys]:
         """Change keys in all pools of the datacenter, the WAN pool first. Empty without
         encryption."""
-        if self.ask_server_for_keys and not self.lan.is_encrypted:
+        if self._ask_server_for_keys and not self.lan.is_encrypted:
             return []
         call = KeysCall(operation, key, relay_factor)
-        ask = self.ask_server_for_keys
+        ask = self._ask_server_for_keys
         return await (ask(call, token) if ask else self.change_keys(call))
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from registry.agent.gossip.events import ORDER, PREFIX
 from registry.agent.gossip.pools import Pools
@@ -19,33 +19,30 @@ class ServerGossip:
     agents to tell anything.
     """
 
-    def __init__(self, own: Member, started_pools: Callable[[], Pools | None]) -> None:
-        self._own, self._started_pools = own, started_pools
+    def __init__(self, own: Member, pools: Pools) -> None:
+        self._own, self._pools = own, pools
 
     def members(self) -> Sequence[Member]:
-        pools = self._started_pools()
-        return pools.members() if pools else (self._own,)
+        return self._pools.members() if self._pools.has_started else (self._own,)
 
     def wan(self) -> WanPool | None:
-        pools = self._started_pools()
-        return pools.wan if pools else None
+        return self._pools.wan if self._pools.has_started else None
 
     async def force_leave(self, name: str) -> None:
-        if pools := self._started_pools():
-            await pools.force_leave(name)
+        if self._pools.has_started:
+            await self._pools.force_leave(name)
 
     def fire(self, name: str, payload: bytes) -> None:
-        if pools := self._started_pools():
-            pools.lan.user_event(PREFIX + name, payload)
+        if self._pools.has_started:
+            self._pools.lan.user_event(PREFIX + name, payload)
 
     def announce_leader(self) -> None:
-        if pools := self._started_pools():
-            pools.tell_new_leader(self._own.name)
+        if self._pools.has_started:
+            self._pools.tell_new_leader(self._own.name)
 
     def announce_order(self, node: str) -> None:
-        if pools := self._started_pools():
-            pools.lan.user_event(ORDER, node.encode())
+        if self._pools.has_started:
+            self._pools.lan.user_event(ORDER, node.encode())
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
-        pools = self._started_pools()
-        return await pools.change_keys(call) if pools else []
+        return await self._pools.change_keys(call) if self._pools.has_started else []

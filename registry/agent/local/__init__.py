@@ -19,6 +19,6 @@ after a restart.
 `registry.agent.checks.scheduler` runs the checks.
 
 A registration passes these steps: prepare the records, write to the data directory, install the
-records, start the runners. Then the caller awaits `LocalState.flush`, so that the catalog has the
+records, start the runners. Then the caller awaits `AntiEntropy.flush`, so that the catalog has the
 registration before the client gets its answer.
 """

@@ -103,10 +103,11 @@ class AntiEntropy:
         local: LocalState,
         backend: Backend,
         node_id: str,
-        cluster_size: Callable[[], int] = lambda: 1,
-        orders: Orders | None = None,
-        announce: Callable[[bool], None] = lambda is_outdated: None,
-        has_caught_up: asyncio.Event | None = None,
+        *,
+        cluster_size: Callable[[], int],
+        orders: Orders | None,
+        announce: Callable[[bool], None],
+        has_caught_up: asyncio.Event,
     ) -> None:
         self._local = local
         self._backend = backend
@@ -127,8 +128,7 @@ class AntiEntropy:
         self._after_denial_s = AFTER_DENIAL_S
         self._announce, self._is_outdated = announce, False
         #: Set once the catalog has no healthy state that this agent lost at its start.
-        self.has_caught_up = has_caught_up or asyncio.Event()
-        local.flush = self.flush
+        self.has_caught_up = has_caught_up
 
     def begin(self) -> None:
         """Call this after the start of the local state, and before gossip runs."""

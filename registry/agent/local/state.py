@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
@@ -127,8 +127,6 @@ class LocalState:
         #: Rises with each change that the catalog needs.
         self.version = 0
         self.sync_wanted = Wakeup(self.clock)
-        #: Writes changes to the catalog now, if possible. Anti-entropy sets it.
-        self.flush: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}  # "" = the node
         #: Topics of changes: ("service", id) and ("checks", service id or "").
         self._topics = TopicHub()

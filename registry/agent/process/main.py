@@ -14,7 +14,8 @@ from pathlib import Path
 import uvloop
 
 from registry import open_files
-from registry.agent.node import AgentNode, FrontEnds
+from registry.agent.build import FrontEnds
+from registry.agent.node import AgentNode
 from registry.agent.process import logs
 from registry.agent.process.banner import start_banner
 from registry.agent.process.collector import start_collector
@@ -53,8 +54,8 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
     for warning in loaded.warnings:
         logger.warning("%s", warning)
     ending = Ending(loaded.config.pid_file)
-    node.on_failure = ending.failed
-    node.on_closing = lambda: ending.exit_after(CLOSING_S, _HANGS)
+    node.failed.subscribe(ending.failed)
+    node.closing.subscribe(lambda _: ending.exit_after(CLOSING_S, _HANGS))
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     start_collector()
     with _pid_file(loaded.config.pid_file):

@@ -81,7 +81,7 @@ async def register(request: ApiRequest) -> None:
     local, rights = request.agent.local, await local_rights(request)
     authorize = partial(rights.validate_new_check, definition)
     await local.add_check(replace(definition, token=sync_token(request)), authorize)
-    await local.flush()
+    await request.agent.sync_local()
 
 
 @routes.put(
@@ -92,7 +92,7 @@ async def deregister(request: ApiRequest) -> None:
     local, rights = request.agent.local, await local_rights(request)
     authorize = partial(rights.validate_check_change, request.argument)
     await local.remove_check(request.argument, sync_token(request), authorize)
-    await local.flush()
+    await request.agent.sync_local()
 
 
 @routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
@@ -149,4 +149,4 @@ async def _report(request: ApiRequest, status: str, output: str) -> None:
     local = request.agent.local
     (await local_rights(request)).validate_check_change(request.argument)
     local.update_ttl(request.argument, status, output)
-    await local.flush()
+    await request.agent.sync_local()

@@ -58,4 +58,4 @@ async def _switch(request: ApiRequest, service_id: str) -> None:
         await local.enter_maintenance(service_id, _REASON.of(request), token, authorize)
     else:
         await local.leave_maintenance(service_id, token, authorize)
-    await local.flush()
+    await request.agent.sync_local()

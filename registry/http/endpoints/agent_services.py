@@ -390,7 +390,7 @@ async def register(request: ApiRequest) -> None:
     await local.add_service(definition, client=client, replace_checks=replace, authorize=authorize)
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
-    await local.flush()
+    await request.agent.sync_local()
 
 
 @lru_cache(maxsize=64)
@@ -449,4 +449,4 @@ async def deregister(request: ApiRequest) -> None:
     local, rights = request.agent.local, await local_rights(request)
     authorize = partial(rights.validate_service, request.argument, "write")
     await local.remove_service(request.argument, sync_token(request), authorize)
-    await local.flush()
+    await request.agent.sync_local()

@@ -127,7 +127,7 @@ class Agent(Host):
         self.node = _ObservedNode(_startup(json.dumps(keys)), front_ends(), LogTap())
         self.node.agent, self._has_node = self, True
         # The garbage collector cannot see the cycle through kept answers and their metrics.
-        metrics = self.node._metrics
+        metrics = self.node.resources.metrics
 
         def drop_collectors() -> None:
             metrics.collectors.clear()

@@ -12,6 +12,7 @@ import pytest
 from registry.agent.client_backend import ClientBackend
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
+from registry.agent.telemetry.metrics import Metrics
 from registry.errors import (
     NoLeader,
     OutcomeUnknown,
@@ -65,7 +66,7 @@ def server_of(cluster: LocalCluster, client: ClientBackend) -> LocalServer:
 
 
 def test_a_client_is_a_backend() -> None:
-    backend: Backend = ClientBackend(Pool(Hello(DATACENTER, "client")))
+    backend: Backend = ClientBackend(Pool(Hello(DATACENTER, "client")), count=Metrics().count)
     assert backend.statistics() == {
         "consul": {"acl": "disabled", "known_servers": "0", "server": "false"}
     }

@@ -30,6 +30,7 @@ async def test_a_transfer_that_times_out_logs_a_reason(caplog: pytest.LogCapture
 def test_a_client_keeps_a_server_that_may_refute_its_leave(
     status: MemberStatus, count: int
 ) -> None:
-    role = ClientRole(AgentConfig(), Metrics())
-    role.use_pools(Mock(members=lambda: [server_member("a", status)]))
+    role = ClientRole(AgentConfig(), "", None, Metrics())
+    role.pools = Mock(members=lambda: [server_member("a", status)])
+    role.pools_started()
     assert len(role.backend.servers) == count

@@ -105,7 +105,7 @@ def test_names_of_metrics(telemetry: Telemetry, name: str | None) -> None:
 def client(limits: LimitsConfig, hold_ms: int = 7000) -> ClientRole:
     performance = Performance(rpc_hold_timeout_ns=hold_ms * 1_000_000)
     config = AgentConfig(limits=limits, performance=performance)
-    return ClientRole(config, Metrics())
+    return ClientRole(config, "", None, Metrics())
 
 
 async def test_the_request_rate_of_a_client_agent_is_limited() -> None:

@@ -87,8 +87,8 @@ async def test_over_http(plugins: Plugins) -> None:
     clock = ManualClock()
     local = make_local(clock)
     backend = InstantBackend()
-    make_sync(local, backend)
-    facade = make_facade(local=local, plugins=plugins, backend=backend)
+    sync = make_sync(local, backend)
+    facade = make_facade(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
     async with (
         serving(facade) as server,
         plain_client(f"http://127.0.0.1:{server.port}") as client,

@@ -220,9 +220,9 @@ class Recording(Parameters):
 async def handlers() -> Handlers:
     clock, backend = ManualClock(), InstantBackend()
     local = make_local(clock, backend=backend)
-    make_sync(local, backend)
+    sync = make_sync(local, backend)
     plugins = Plugins.load(builtins=builtins)
-    facade = make_facade(local=local, plugins=plugins, backend=backend)
+    facade = make_facade(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
     router = core()
     return Handlers(facade, *TABLES, openapi.routes_of(router))
 

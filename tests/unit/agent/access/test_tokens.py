@@ -139,7 +139,7 @@ async def test_the_command_sets_each_kind() -> None:
         for kind in ("recovery", "dns", "config_file_service_registration"):
             line = ["acl", "set-agent-token", *flags, kind, f"secret-{kind}"]
             assert await asyncio.to_thread(main, line) == 0
-        tokens = agent.running.node.tokens
+        tokens = agent.running.node.resources.tokens
         assert (tokens.agent_recovery, tokens.dns) == ("secret-recovery", "secret-dns")
         assert tokens.config_file_service_registration == f"secret-{kind}"
         shown = await agent.ask("secret-recovery", "GET /v1/agent/self")

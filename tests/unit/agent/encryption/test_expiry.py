@@ -118,7 +118,7 @@ async def test_other_agents_show_a_warning_until_a_reload_brings_a_new_certifica
             return [text.split(",")[0] for text in answer["Warnings"]]
 
         def gauge() -> int:
-            gauges = b.node._metrics.summary()["Gauges"]
+            gauges = b.node.resources.metrics.summary()["Gauges"]
             (found,) = (each for each in gauges if each["Name"].endswith("agent.tls.cert.expiry"))
             return round(float(found["Value"]) / DAY_S)
 

@@ -112,7 +112,7 @@ async def test_all_fields_of_a_service_reach_the_catalog(
             proxy={"DestinationServiceName": "db"},
         )
     )
-    await local.flush()
+    await sync.flush()
     found = (await catalog.services())["web-1"]
     assert (found.name, found.tags, found.port, found.meta) == ("web", ("b", "a"), 80, {"k": "v"})
     assert found.tagged_addresses is not None
@@ -130,7 +130,7 @@ async def test_missing_tags_are_none_in_the_catalog(
     local: LocalState, sync: AntiEntropy, catalog: Catalog
 ) -> None:
     await local.add_service(service("web", ttl("c")))
-    await local.flush()
+    await sync.flush()
     found, check = (await catalog.services())["web"], (await catalog.checks())["c"]
     assert (found.tags, check.service_tags) == (None, None)
 
@@ -140,33 +140,33 @@ async def test_a_sync_writes_only_changes(
 ) -> None:
     for name in ("a", "b"):
         await local.add_service(service(name, ttl(f"{name}-c")))
-    await local.flush()
+    await sync.flush()
     catalog.taken()
-    await local.flush()
+    await sync.flush()
     assert catalog.taken() == []
     local.update_ttl("a-c", "passing", "")
-    await local.flush()
+    await sync.flush()
     (write,) = catalog.taken()
     assert isinstance(write, Register)
     assert (write.service, [each.check_id for each in write.checks]) == (None, ["a-c"])
     local.update_ttl("a-c", "passing", "")
-    await local.flush()
+    await sync.flush()
     assert catalog.taken() == []
 
 
 async def test_removals(local: LocalState, sync: AntiEntropy, catalog: Catalog) -> None:
     await local.add_service(service("web", ttl("a"), ttl("b")))
     await local.add_check(ttl("node"))
-    await local.flush()
+    await sync.flush()
     catalog.taken()
     await local.remove_check("a")
-    await local.flush()
+    await sync.flush()
     assert catalog.taken() == [Deregister(node="n1", check_id="a")]
     await local.remove_service("web")
-    await local.flush()
+    await sync.flush()
     assert catalog.taken() == [Deregister(node="n1", service_id="web")]
     assert (list(await catalog.services()), list(await catalog.checks())) == ([], ["node"])
-    await local.flush()
+    await sync.flush()
     assert catalog.taken() == []
 
 
@@ -174,10 +174,10 @@ async def test_a_service_registered_again_before_its_removal_was_synced(
     local: LocalState, sync: AntiEntropy, catalog: Catalog
 ) -> None:
     await local.add_service(service("web", ttl("a"), ttl("b")))
-    await local.flush()
+    await sync.flush()
     await local.remove_service("web")
     await local.add_service(service("web", ttl("b")))
-    await local.flush()
+    await sync.flush()
     assert list(await catalog.services()) == ["web"]
     assert list(await catalog.checks()) == ["b"]
 
@@ -211,11 +211,11 @@ async def test_output_is_written_at_once_without_an_update_interval(
     clock: ManualClock, catalog: Catalog
 ) -> None:
     local = make_local(clock, check_update_interval_ns=0)
-    make_sync(local, catalog)
+    sync = make_sync(local, catalog)
     await local.add_check(ttl("c"))
     for output in ("one", "two"):
         local.update_ttl("c", "passing", output)
-        await local.flush()
+        await sync.flush()
         assert (await catalog.checks())["c"].output == output
 
 
@@ -225,7 +225,7 @@ async def test_a_full_sync_does_not_write_deferred_output(
     await local.add_check(ttl("c"))
     for number in range(25):
         local.update_ttl("c", "passing", str(number))
-        await local.flush()
+        await sync.flush()
     catalog.taken()
     await sync.sync_full()
     assert catalog.taken() == []
@@ -236,7 +236,7 @@ async def test_checks_get_the_new_name_and_tags_of_their_service(
 ) -> None:
     for definition in (service("web", ttl("c"), id="a"), service("shop", id="a", tags=("v2",))):
         await local.add_service(definition)
-        await local.flush()
+        await sync.flush()
     check = (await catalog.checks())["c"]
     assert (check.service_name, check.service_tags) == ("shop", ("v2",))
 
@@ -261,7 +261,7 @@ async def test_a_full_sync_reverts_changes_by_other_clients(
 ) -> None:
     await local.add_service(service("web", ttl("w"), port=80))
     await local.add_service(service("db", ttl("d")))
-    await local.flush()
+    await sync.flush()
     await catalog.write(Deregister(node="n1", service_id="web"))
     await catalog.write(
         Register(
@@ -316,7 +316,7 @@ async def test_tags_in_the_catalog_win_only_with_enable_tag_override(
 ) -> None:
     given = service("web", ttl("c"), tags=("ours",), enable_tag_override=override)
     await local.start([given])
-    await local.flush()
+    await sync.flush()
     there = (await catalog.services())["web"]
     changed = Service(
         id="web", name="web", tags=("theirs",), port=99, enable_tag_override=override,
@@ -388,11 +388,11 @@ async def test_registering_without_a_leader_succeeds(
 ) -> None:
     catalog.down = True
     await local.add_service(service("web"))
-    await local.flush()
+    await sync.flush()
     with pytest.raises(NoLeader):
         await sync.sync_changes()
     catalog.down = False
-    await local.flush()
+    await sync.flush()
     assert list(await catalog.services()) == ["web"]
 
 
@@ -530,11 +530,11 @@ async def test_the_deferred_output_of_a_removed_check_is_not_written(
     local: LocalState, sync: AntiEntropy, catalog: Catalog, clock: ManualClock
 ) -> None:
     await local.add_check(ttl("c"))
-    await local.flush()
+    await sync.flush()
     local.update_ttl("c", "critical", "later")
     await local.remove_check("c")
     await clock.advance(600)
-    await local.flush()
+    await sync.flush()
     assert await catalog.checks() == {}
 
 
@@ -551,9 +551,9 @@ async def test_a_flush_does_not_wait_for_later_changes(
         return await plain(command)
 
     catalog.write = write  # type: ignore[method-assign]
-    await asyncio.gather(local.flush(), local.flush())
+    await asyncio.gather(sync.flush(), sync.flush())
     assert list(await catalog.services()) == ["web"]
-    await local.flush()
+    await sync.flush()
     assert sorted(await catalog.services()) == ["later", "web"]
 
 
@@ -566,7 +566,7 @@ async def test_a_stopped_sync_does_not_bring_a_removed_node_back(
     await catalog.write(Deregister(node="n1"))
     catalog.taken()
     await local.add_service(service("db"))
-    await local.flush()
+    await sync.flush()
     await sync.sync_full()
     assert catalog.taken() == []
 
@@ -589,7 +589,7 @@ async def test_no_write_is_in_flight_after_a_stop(
     monkeypatch.setattr(catalog, "write", slow_write)
     await local.add_service(service("web"))
     async with asyncio.TaskGroup() as group:
-        group.create_task(local.flush())
+        group.create_task(sync.flush())
         await sent.wait()
         if is_answered:
             asyncio.get_running_loop().call_soon(answer.set)

@@ -158,7 +158,10 @@ async def test_the_gauges_follow_the_leadership(tmp_path: Path) -> None:
                 await shows(servers[0], {"server_isLeader": 0, "autopilot_healthy": 0})
         healthy = {"autopilot_healthy": 1, "autopilot_failure_tolerance": 1}
         (leader,) = [each for each in servers if (await shows(each, healthy))["server_isLeader"]]
-        samples, contact = leader.node._metrics.cumulative, ("consul.raft.leader.lastContact", ())
+        samples, contact = (
+            leader.node.resources.metrics.cumulative,
+            ("consul.raft.leader.lastContact", ()),
+        )
         await until(lambda: samples()[2][contact].count > 0)
         (await leader.http.post("/v1/operator/raft/transfer-leader")).raise_for_status()
         former = await shows(leader, {"server_isLeader": 0, **healthy})

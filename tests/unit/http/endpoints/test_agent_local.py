@@ -33,9 +33,7 @@ async def backend() -> InstantBackend:
 
 @pytest.fixture
 async def local(clock: ManualClock, backend: InstantBackend) -> LocalState:
-    made = make_local(clock, backend=backend)
-    make_sync(made, backend)
-    return made
+    return make_local(clock, backend=backend)
 
 
 @pytest.fixture
@@ -43,7 +41,8 @@ async def api(
     serve: Serve, local: LocalState, backend: InstantBackend
 ) -> AsyncIterator[httpx.AsyncClient]:
     plugins = Plugins.load(builtins=builtins)
-    server = await serve(local=local, plugins=plugins, backend=backend)
+    sync = make_sync(local, backend)
+    server = await serve(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
     async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:
         yield client
 

@@ -1,0 +1,332 @@
+"""Assembles an agent: creates its parts and connects them. `registry.agent.node` runs them.
+
+    role: a server (store, consensus) or a client           replicated state
+    gossip pools                                            members of the cluster
+    local services, checks ─ anti-entropy                   state of this node
+    facade ─ HTTP and DNS servers, watches                  front ends
+    watching configuration files ─ reload                   changes without a restart
+
+First come the `Resources`, then the role (`build_role`), then all other `AgentParts`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from registry.agent.access.own_backend import OwnBackend
+from registry.agent.access.resolver import TokenResolver
+from registry.agent.access.tokens import AgentTokens
+from registry.agent.access.usage_reports import UsageReports
+from registry.agent.clock import LoopClock
+from registry.agent.encryption.expiry import ExpiryWarnings
+from registry.agent.facade import AgentFacade
+from registry.agent.gossip.coordinates import CoordinateSync
+from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
+from registry.agent.identity import node_id, server_id
+from registry.agent.local.anti_entropy import AntiEntropy
+from registry.agent.local.orders import Orders
+from registry.agent.local.state import LocalState
+from registry.agent.plugin_facts import agent_facts
+from registry.agent.process.logs import LogTap
+from registry.agent.process.startup import AgentStartup
+from registry.agent.process.systemd import Systemd
+from registry.agent.protocols import Backend, RightsSource
+from registry.agent.reloading import Reloader
+from registry.agent.remote_exec import RemoteExec
+from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
+from registry.agent.telemetry.metrics import Metrics
+from registry.agent.telemetry.reporting import report
+from registry.agent.telemetry.sinks import feed
+from registry.agent.telemetry.well_known import declare_well_known
+from registry.agent.watches.runner import Render, Watches
+from registry.config.reload_plan import ReloadReport
+from registry.config.values import AgentConfig
+from registry.errors import StorageError
+from registry.hooks import MetricsSink
+from registry.membership.serf.values import UserEvent
+from registry.plugins import Plugins
+from registry.plugins.lifecycle import Lifecycle
+from registry.private_files import make_private_directory
+from registry.raft.shell.disk import stored_identity
+from registry.server.access.observer import RightsObserver
+from registry.server.change_feed import RowView
+from registry.server.reading.answer_source import AnswerSource
+from registry.server.standing_tasks import StandingTasks
+from registry.storage.store import Store
+from registry.values.durations import SECOND
+
+
+class FrontEnd(Protocol):
+    """A front end: serves clients over HTTP or DNS. `start` may raise `ConfigError`."""
+
+    async def start(self) -> None: ...
+    async def run(self) -> None:
+        """Do the work of the front end until cancelled."""
+        ...
+
+    async def drain(self) -> None:
+        """Finish current requests while new clients are still served; must return soon."""
+        ...
+
+    async def stop(self) -> None: ...
+    def configure(self, agent: AgentFacade) -> None: ...
+
+
+class FrontEnds(NamedTuple):
+    """What the agent needs of the layers above it, which it cannot import."""
+
+    makers: Sequence[Callable[[AgentFacade], FrontEnd]]
+    #: These convert data to the form of the API, for watches and for the change feed.
+    render_watch: Render
+    show_record: RowView
+
+
+class Resources:
+    """What the role and the other parts share. It needs no event loop."""
+
+    def __init__(self, startup: AgentStartup) -> None:
+        """Read or create the id of this node; a server opens its store for this.
+
+        Raises `ConfigError` and `StorageError`.
+        """
+        self.startup = startup
+        self.config = config = startup.loaded.config
+        self.plugins = startup.plugins
+        self.metrics = Metrics.from_config(config)
+        declare_well_known(config, self.metrics)
+        self.plugins.count_in(self.metrics)
+        self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
+        if self.data_dir is not None:
+            _make_directory(self.data_dir)
+        self.tokens = AgentTokens(config.acl, self.data_dir)
+        #: Set once the catalog has no healthy state that this agent lost at its start.
+        self.has_caught_up = asyncio.Event()
+        #: Records the use of rights in the agent and its server, if the configuration asks for it.
+        self.observer: RightsObserver | None = None
+        if config.acl.enabled and (config.acl.observes or config.acl.record_usage):
+            self.observer = RightsObserver(observes=config.acl.observes, count=self.metrics.count)
+        self.store: Store | None = None
+        if config.server:
+            self.store = open_store(config, self.data_dir, self.plugins)
+            identity = stored_identity(self.store)
+            stored = "" if identity is None else identity.server_id
+            self.node_id = server_id(stored, self.data_dir, config.node_id)
+        else:
+            self.node_id = node_id(self.data_dir, config.node_id)
+
+
+def build_role(
+    resources: Resources, show_record: RowView, on_failure: Callable[[Exception], None]
+) -> AgentRole:
+    """Return a client, or a server that owns the store. Raises `ConfigError`, `StorageError`."""
+    if resources.store is None:
+        return ClientRole(
+            resources.config, resources.node_id, resources.data_dir, resources.metrics
+        )
+    return ServerRole(
+        resources.config,
+        resources.node_id,
+        resources.store,
+        resources.data_dir,
+        resources.plugins,
+        resources.metrics,
+        show_record,
+        on_failure=on_failure,
+        has_own_checks=resources.has_caught_up,
+        replication_token=lambda: resources.tokens.replication,
+        observer=resources.observer,
+    )
+
+
+class AgentParts:
+    """The parts around the role: connected, but not started."""
+
+    def __init__(
+        self,
+        resources: Resources,
+        role: AgentRole,
+        front_ends: FrontEnds,
+        *,
+        tap: LogTap,
+        systemd: Systemd,
+        leave: Callable[[], Awaitable[None]],
+    ) -> None:
+        config, tokens, metrics = resources.config, resources.tokens, resources.metrics
+        node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
+        self._role, self._plugins = role, resources.plugins
+        resolver = _resolver(resources, role.backend)
+        self.local = LocalState(
+            config,
+            self._plugins.check_type,
+            role.backend,
+            data_dir,
+            tokens=tokens,
+            resolver=resolver,
+        )
+        self._own_backend = OwnBackend(role.backend, tokens) if config.acl.enabled else role.backend
+        self.sync = AntiEntropy(
+            self.local,
+            self._own_backend,
+            node_id,
+            cluster_size=self._cluster_size,
+            orders=Orders(self.local, self._own_backend, files=self._service_files),
+            announce=pools.announce_outdated,
+            has_caught_up=resources.has_caught_up,
+        )
+        if config.acl.enabled:
+            tokens.listeners.append(self.sync.trigger_full)
+        self._events = GossipEvents(
+            pools.lan.user_event,
+            lambda event: concerns(event, config.node_name, self.local.tags_by_service()),
+        )
+        pools.user_events.subscribe(self._user_event)
+        self.facade = facade = AgentFacade(
+            config=config,
+            node_name=config.node_name,
+            node_id=node_id,
+            datacenter=config.datacenter,
+            backend=role.backend_of_requests(config),
+            local=self.local,
+            sync_local=self.sync.flush,
+            membership=pools,
+            plugins=self._plugins,
+            reload=self._reload,
+            leave=leave,
+            metrics=metrics,
+            wants_origin=_wants_origin(config, self._plugins),
+            events=self._events,
+            log_tap=tap,
+            datacenters=role.datacenters,
+            tokens=tokens,
+            resolver=resolver,
+            answer_source=AnswerSource(role.server) if isinstance(role, ServerRole) else None,
+        )
+        self.watches = Watches(facade, front_ends.render_watch, data_dir)
+        self.front_ends = [make(facade) for make in front_ends.makers]
+        self._metrics_feed = StandingTasks(partial(feed, metrics))
+        self._metrics_feed.replace(self._metrics_sinks())
+        self.expiries = ExpiryWarnings(
+            lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
+        )
+        facts = agent_facts(lambda: facade.config, node_id, data_dir, resolver)
+        self.lifecycle = Lifecycle(self._plugins, facts)
+        self.reloader = Reloader(
+            resources.startup,
+            facade,
+            self.sync,
+            self.watches,
+            self.lifecycle,
+            systemd,
+            self._config_changed,
+            self._plugins_changed,
+        )
+
+    def core_tasks(self) -> Iterator[Coroutine[None, None, None]]:
+        """Yield the work that must run before the front ends start."""
+        for part in (self._role.pools, self.local, self.sync, self.watches):
+            yield part.run()
+        if self.facade.resolver is not None:
+            yield self.facade.resolver.run()
+
+    def serving_tasks(self) -> Iterator[Coroutine[None, None, None]]:
+        """Yield the work that begins after the front ends have started."""
+        config = self.facade.config
+        for front_end in self.front_ends:
+            yield front_end.run()
+        yield self._metrics_feed.run()
+        yield report(config, self.facade.metrics)
+        if config.auto_encrypt.tls:
+            yield self._role.keep_certificate(self.facade, self._certificate_renewed)
+        if not config.disable_coordinates:
+            yield self._coordinates(config).run()
+        if not config.disable_remote_exec:
+            yield RemoteExec(self.facade).run()
+
+    def _coordinates(self, config: AgentConfig) -> CoordinateSync:
+        return CoordinateSync(
+            self._own_backend,
+            node=config.node_name,
+            datacenter=config.datacenter,
+            own=self._role.pools.coordinate,
+            interval_s=config.sync_coordinate_interval_min_ns / SECOND,
+            rate=config.sync_coordinate_rate_target,
+            cluster_size=self._cluster_size,
+        )
+
+    def _cluster_size(self) -> int:
+        return len(self._role.pools.members())
+
+    def _metrics_sinks(self) -> dict[str, MetricsSink]:
+        return {sink.name: sink for sink in self._plugins.metrics_sinks()}
+
+    # The reloader updates the other parts, so it is created last. Two of them need it too.
+
+    async def _reload(self) -> ReloadReport:
+        return await self.reloader.reload()
+
+    def _service_files(self) -> Mapping[str, str]:
+        return self.reloader.loaded.service_files
+
+    # Events that concern several parts
+
+    def _user_event(self, event: UserEvent) -> None:
+        name, payload = event.name, event.payload
+        if name == NEW_LEADER:
+            self.sync.trigger_full()
+        elif name == ORDER and payload.lower() == self.facade.node_name.lower().encode():
+            self.sync.trigger_full_soon()
+        elif name.startswith(PREFIX):
+            self._events.receive_gossip(name, payload)
+
+    def _config_changed(self) -> None:
+        self._role.configure(self.facade)
+        self.expiries.reloaded()
+        for front_end in self.front_ends:
+            front_end.configure(self.facade)
+
+    def _certificate_renewed(self) -> None:
+        self.local.reconfigure(self.facade.config)
+        self._config_changed()
+
+    def _plugins_changed(self) -> None:
+        self._role.use_plugins(self._plugins)
+        self._metrics_feed.replace(self._metrics_sinks())
+        self.facade.wants_origin = _wants_origin(self.facade.config, self._plugins)
+        self.facade.fields_changed()
+        self._config_changed()
+
+
+def _resolver(resources: Resources, backend: Backend) -> RightsSource | None:
+    if not resources.config.acl.enabled:
+        return None
+    reports = UsageReports(resources.observer, backend) if resources.observer else None
+    return TokenResolver(
+        resources.config, resources.tokens, backend, resources.metrics, reports=reports
+    )
+
+
+def _wants_origin(config: AgentConfig, plugins: Plugins) -> bool:
+    # Sinks may run on other agents. With access control they get the accessor in any case.
+    sinks = plugins.change_sinks()
+    return config.acl.enabled or any(sink.wants_origin for sink in sinks)
+
+
+def _make_directory(data_dir: Path) -> None:
+    try:
+        make_private_directory(data_dir)
+    except OSError as error:
+        raise StorageError(
+            f"cannot make the data directory {data_dir}: {error.strerror}; choose one that this "
+            "user may write with -data-dir"
+        ) from error
