@@ -44,7 +44,7 @@ from registry.http.operations import (
 from registry.http.operations import HttpError as HttpError
 from registry.http.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
-from registry.server.reading.shared_reads import SharedReads
+from registry.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
 
 T = TypeVar("T")
@@ -99,7 +99,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     options: ReadOptions = ReadOptions()
     is_cached: bool = False  # whether `?cached` applies
     #: Reads that the agent's streams share.
-    shared: SharedReads = msgspec.field(default_factory=SharedReads)
+    shared: SingleFlight = msgspec.field(default_factory=SingleFlight)
     #: Identity of the client, if an auth method has found one.
     identity: Identity | None = None
     responder: Responder = read_and_render

@@ -45,7 +45,7 @@ from registry.http.subjects import Subject, Subjects
 from registry.http.targets import resolve
 from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
-from registry.server.reading.shared_reads import SharedReads
+from registry.single_flight import SingleFlight
 from registry.urls import shown_url
 from registry.values import limits
 from registry.values.durations import format_duration
@@ -138,7 +138,7 @@ class RequestPipeline:
         self.agent = agent
         self._kept: KeptAnswers | None = None
         self.cache = AnswerCache()
-        self._shared = SharedReads()
+        self._shared = SingleFlight()
         self._log_limiter = LogLimiter(ERROR_LINES_MAX, report=_log_left_out)
         #: Tasks that send endless responses.
         self.endless: set[asyncio.Task[Any]] = set()

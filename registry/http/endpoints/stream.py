@@ -168,7 +168,7 @@ class _Follower:
             changed: Changed = (await self._agent.read(query, options)).value
             return changed
 
-        return await (self._shared.wait((self._scope, options, query), read) if waits else read())
+        return await (self._shared.join((self._scope, options, query), read) if waits else read())
 
     async def events(self, found: Changed | None) -> AsyncIterator[bytes]:
         """Yield the events for `found`, then for further changes, without end."""
@@ -220,7 +220,7 @@ class _Follower:
             return [b"".join(batch) for batch in batches(events, PIECE_BYTES)]
 
         kind = (self._scope, topic.json)
-        return await self._shared.get(kind, lambda: self._read(topic, query, show))
+        return await self._shared.queued(kind, lambda: self._read(topic, query, show))
 
     async def _items(self, topic: FollowedTopic, names: Iterable[bytes]) -> bytes:
         """Return the events for the current values of these items."""
@@ -238,7 +238,7 @@ class _Follower:
             return _change(topic, key, dict(items).get(key, b"null"))
 
         kind = (self._scope, topic.json, name)
-        return await self._shared.get(kind, lambda: self._read(topic, query, show))
+        return await self._shared.queued(kind, lambda: self._read(topic, query, show))
 
     def _shows(self, topic: FollowedTopic, key: bytes) -> bool:
         """Whether the item with this key (JSON) is sent. A list of names omits blocked keys."""

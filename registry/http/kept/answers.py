@@ -15,6 +15,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from copy import copy
 
 import msgspec
@@ -25,10 +26,9 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NotLeader
 from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.kept.table import AnswerTable, KeptAnswer, Question
-from registry.http.kept.watchers import WatcherGroups
 from registry.server.reading.answer_source import NOT_ADMITTED, AnswerSource, lasting_topics
 from registry.server.reading.reads import Reads
-from registry.server.reading.shared_reads import SharedReads
+from registry.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 from registry.state.topics import Topic
@@ -81,8 +81,8 @@ class KeptAnswers:
         self._datacenter, self._finish, self._timer_of = agent.datacenter, finish, timer_of
         self._source = agent.answer_source
         self._table = AnswerTable(agent.config.performance.kept_answers_mb << 20)
-        self._shared = SharedReads()
-        self._groups = WatcherGroups()
+        self._shared = SingleFlight()
+        self._groups = SingleFlight()
         #: Question and index of each blocking read that runs by itself.
         self._first_watchers: set[tuple[Question, int]] = set()
         self._hits = self._misses = 0
@@ -173,7 +173,7 @@ class KeptAnswers:
                 return await self._unkept(read, options)
         if kept.response is None:  # a long read: do not start one more for each client
             name = "long", question
-            return await self._shared.get(name, lambda: self._kept_or_read(read, options))
+            return await self._shared.queued(name, lambda: self._kept_or_read(read, options))
         return await self._kept_or_read(read, options)
 
     async def _kept_or_read(self, read: _Read, options: ReadOptions) -> KeptAnswer:
@@ -259,10 +259,11 @@ class KeptAnswers:
             with _Blocking(reads, -1):
                 return await self._next_change(read, options)
 
-        with _Blocking(reads, 1):
-            return await self._groups.wait(
-                name, options.wait_ms / 1000, next_change, read.request.send_early
+        with _Blocking(reads, 1), suppress(TimeoutError):
+            return await self._groups.join(
+                name, next_change, options.wait_ms / 1000, read.request.send_early
             )
+        return None
 
     async def _next_change(self, read: _Read, options: ReadOptions) -> ApiResponse:
         """Block until the answer changes. A restore ends a read early, whatever its index."""

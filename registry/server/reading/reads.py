@@ -21,8 +21,8 @@ from registry.server.access.filtering import filtered
 from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
-from registry.server.reading.shared_reads import SharedReads
 from registry.server.reading.summaries import Summaries
+from registry.single_flight import SingleFlight
 from registry.state.access.catalog import reads_whole_catalog
 from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -70,7 +70,7 @@ class Reads:
         self._first_slice = FirstSlice(machine.reader)
         self._lists = KeptLists(machine)
         self.summaries = Summaries(machine)
-        self._woken = SharedReads()
+        self._woken = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
         #: Called when the store cannot be read: the server must then stop (R-8).

@@ -11,19 +11,18 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 import pytest
 
 from registry.config.values import AgentConfig, Performance
 from registry.errors import OutcomeUnknown
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
-from registry.http.api import ApiResponse
 from registry.http.kept.table import PACKETS_MAX, AnswerTable
-from registry.http.kept.watchers import WOKEN_AT_ONCE, WatcherGroups
 from registry.http.server import HttpServer
 from registry.server.reading.answer_source import PREFIX_BYTES_MAX, AnswerSource
 from registry.server.server import Server
+from registry.single_flight import WOKEN_AT_ONCE, SingleFlight
 from registry.state.base import ReadOptions
 from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvReap, KvSet
 from registry.state.machine import encode_command
@@ -357,16 +356,6 @@ async def test_watchers_share_a_read_and_keep_their_own_deadlines(single: Server
         )
 
 
-async def test_a_renewed_watch_does_not_join_a_read_that_hangs() -> None:
-    groups, fresh = WatcherGroups(), ApiResponse()
-    async with asyncio.TaskGroup() as tasks:
-        patient = tasks.create_task(groups.wait("a", 60, asyncio.Future))
-        await until(lambda: "a" in groups)
-        assert await groups.wait("a", 0, asyncio.Future) is None
-        assert await groups.wait("a", 2, AsyncMock(return_value=fresh)) is fresh
-        patient.cancel()
-
-
 async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> None:
     packet = get("kv/a?raw&index=999999&wait=1m")
     async with api_of(single) as (api, first), connect(api.port) as second:
@@ -374,11 +363,11 @@ async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> 
         await until(lambda: single.reads.blocking == 1)
         with (
             patch("registry.http.kept.answers.time") as clock,
-            patch.object(WatcherGroups, "wait", return_value=None) as wait,
+            patch.object(SingleFlight, "join", side_effect=TimeoutError) as wait,
         ):
             clock.monotonic.side_effect = [0, 50]
             assert (await second.request(packet)).body == b"1"
-        assert 10 <= wait.call_args.args[1] < 14
+        assert 10 <= wait.call_args.args[2] < 14
 
 
 async def test_watchers_of_other_agents_share_a_query(single: Server) -> None:
@@ -418,7 +407,7 @@ async def test_watchers_end_with_the_rights_of_their_own_token() -> None:
         index = (await api.ok("GET kv/a"))[0]["ModifyIndex"]
         revoked, valid = [await api.issue(rules(key=":read")) for _ in range(2)]
         with patch.object(
-            WatcherGroups, "wait", autospec=True, side_effect=WatcherGroups.wait
+            SingleFlight, "join", autospec=True, side_effect=SingleFlight.join
         ) as wait:
             watchers = [
                 group.create_task(api.send(f"GET kv/a?index={index}&wait=9s", each.secret))
