@@ -137,7 +137,13 @@ class Server:
         self.other_gates = OtherGates(settings.facts.node_name, machine.reader)
         #: Whether this server is asking the leader to remove its id from the Raft configuration.
         self.is_leaving = False
-        self.reads = Reads(machine, driver, hold_timeout_s=settings.hold_timeout_s, access=gate)
+        self.reads = Reads(
+            machine,
+            driver,
+            hold_timeout_s=settings.hold_timeout_s,
+            access=gate,
+            other_gates=self.other_gates,
+        )
         #: Delivers changes to the plugins that subscribe to them.
         self.feed = ChangeFeed(machine, self.propose, host.plugins.sinks, host.show_record)
         self.validators = tuple(host.plugins.validators)
@@ -426,12 +432,6 @@ class Server:
 
     def read_here(self, query: Query, options: ReadOptions, token: str) -> Awaitable[ReadResult]:
         """Answer from this server's state, or raise `NotLeader`."""
-        others = self.other_gates
-        if self.gate is None and (others.enforcing or options.mode == "stale"):
-            if self.driver.is_leader:
-                others.validate_open()
-            elif not others.allow_stale_reads():
-                raise NotLeader(self.driver.leader_id)
         return (self.secondary or self.reads).read(query, options, token)
 
     async def ask(self, call: Call[T], token: str = "") -> T:

@@ -111,6 +111,11 @@ STATE_RULES = {
         [(sessions.end_session, "delay_ms > 0", "False")],
         Seed(5, "--seconds 1"),
     ),
+    "read-lease": Rule(
+        "a leader without a lease answers reads, also from its response cache",
+        [(Reads._is_current, "self._consensus.try_lease_read()", "self._consensus.is_leader")],
+        "server/reading/test_admission.py::test_reads_and_the_cache_follow_the_same_rules",
+    ),
     "first-contact": Rule(
         "a server that never heard a leader answers stale reads",
         [(is_fresh_enough, "NEVER_MS - 1", "NEVER_MS")],

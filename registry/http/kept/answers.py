@@ -26,7 +26,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NotLeader
 from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.kept.table import AnswerTable, KeptAnswer, Question
-from registry.server.reading.answer_source import NOT_ADMITTED, AnswerSource, lasting_topics
+from registry.server.reading.answer_source import AnswerSource, lasting_topics
 from registry.server.reading.reads import Reads
 from registry.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
@@ -114,7 +114,7 @@ class KeptAnswers:
             return None
         started_s = round_began_s or time.perf_counter()
         if kept.options.mode == "consistent" and not round_began_s:
-            return None if source.admit(kept.options) == NOT_ADMITTED else source.begin_round()
+            return source.begin_round() if source.reads.may_answer(kept.options) else None
         if not self._use(source, kept):
             return None
         self._timer_of("GET", kept.pattern)((time.perf_counter() - started_s) * 1000)
@@ -122,9 +122,9 @@ class KeptAnswers:
 
     def _use(self, source: AnswerSource, kept: KeptAnswer) -> bool:
         """Whether an answer of the table may be sent now. If so, update and count it."""
-        contact_ms = source.admit(kept.options)
+        contact_ms = source.last_contact_ms(kept.options)
         if (
-            contact_ms == NOT_ADMITTED
+            contact_ms is None
             or kept.response is None
             or source.rights_of(kept.question[2]) is not kept.rights
             or not (
@@ -161,7 +161,7 @@ class KeptAnswers:
     async def _current(self, read: _Read, options: ReadOptions) -> KeptAnswer:
         """Return the answer to a read that does not block."""
         source, question = self._source, read.question
-        if source is None or source.admit(options) == NOT_ADMITTED:
+        if source is None or source.last_contact_ms(options) is None:
             return await self._shared.together(question, lambda: self._unkept(read, options))
         kept = self._table.by_question.get(question)
         if kept is None:
@@ -253,7 +253,7 @@ class KeptAnswers:
     ) -> ApiResponse | None:
         """Wait with the others. The server's metric counts each watcher, and not their read."""
         source = self._source
-        reads = source.reads if source and source.admit(options) != NOT_ADMITTED else None
+        reads = source.reads if source and source.reads.may_answer(options) else None
 
         async def next_change() -> ApiResponse:
             with _Blocking(reads, -1):

@@ -37,10 +37,16 @@ class OtherGates:
         """Whether a follower may answer itself. Raft may reach it before gossip does."""
         return (bool(self._open_ids) and not self.enforcing) or not acl_index(self._reader)
 
+    def denial(self) -> PermissionDenied | None:
+        """The leader's error if the cluster has tokens and another server checks them."""
+        if not (self.enforcing and acl_index(self._reader)):
+            return None
+        return PermissionDenied(
+            "Permission denied: the answering server has access control off, but others have "
+            "it on; set acl.enabled alike on all servers"
+        )
+
     def validate_open(self) -> None:
-        """Raise `PermissionDenied` if the cluster has tokens and another server checks them."""
-        if self.enforcing and acl_index(self._reader):
-            raise PermissionDenied(
-                "Permission denied: the answering server has access control off, but others have "
-                "it on; set acl.enabled alike on all servers"
-            )
+        """Raise the `denial`, if there is one."""
+        if (error := self.denial()) is not None:
+            raise error

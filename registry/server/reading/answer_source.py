@@ -1,6 +1,6 @@
 """The rules by which a server's HTTP API may repeat an answer instead of running its query.
 
-Each repetition passes the same checks as a read: the lease or the age of the state, and the token.
+Each repetition passes the checks of a read: `Reads.may_answer`, and the token.
 If a check fails here, the request runs as an ordinary read, which waits, forwards or refuses.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from registry.errors import TokenNotFound
-from registry.server.reading.reads import is_fresh_enough
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
@@ -26,9 +25,6 @@ _CATALOG: Final = tuple(map(table_topic, ("nodes", "services", "checks")))
 #: Each written key is looked up once for each length of a kept prefix, and any client can add
 #: lengths. So a longer prefix is dropped by the changes under its first bytes.
 PREFIX_BYTES_MAX: Final = 64
-
-#: The result of `AnswerSource.admit` if this server cannot answer at once.
-NOT_ADMITTED: Final = -1
 
 #: The rights of all tokens while access control is off.
 _UNCHECKED: Final = object()
@@ -59,25 +55,15 @@ class AnswerSource:
 
     def __init__(self, server: Server) -> None:
         self.machine, self.reads, self.count = server.machine, server.reads, server.count_query
-        self._driver, self._gate, self._others = server.driver, server.gate, server.other_gates
+        self._gate = server.gate
         self.begin_round = server.driver.begin_read
 
-    def admit(self, options: ReadOptions) -> int:
-        """Return `X-Consul-LastContact` if the local state may answer now, else `NOT_ADMITTED`.
-
-        A consistent read also needs its quorum round (`begin_round`).
-        """
-        driver = self._driver
-        if self._others.enforcing:
-            return NOT_ADMITTED
-        if options.mode != "stale":
-            return 0 if driver.try_lease_read() else NOT_ADMITTED
-        if driver.is_leader:
-            return 0
-        if not driver.leader_id or (self._gate is None and not self._others.allow_stale_reads()):
-            return NOT_ADMITTED
-        contact_ms = driver.last_contact_ms()
-        return contact_ms if is_fresh_enough(contact_ms, options) else NOT_ADMITTED
+    def last_contact_ms(self, options: ReadOptions) -> int | None:
+        """`X-Consul-LastContact` for a cached response, or None if none may be sent now."""
+        if not self.reads.may_answer(options):
+            return None
+        known_leader, contact_ms = self.reads.leader_contact(options.mode)
+        return contact_ms if known_leader else None  # each cached response says that it is known
 
     def rights_of(self, token: str) -> object | None:
         """Return an object that stays the same while the token's rights do.

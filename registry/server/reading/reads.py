@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered, FilteringRights
 from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.errors import NoLeader, StorageError, TooLarge
+from registry.errors import NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.access.filtering import filtered
+from registry.server.access.mixed import OtherGates
 from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
@@ -63,9 +64,11 @@ class Reads:
         *,
         hold_timeout_s: float,
         access: Gate | None = None,
+        other_gates: OtherGates | None = None,
     ) -> None:
-        """`access` is None while access control is off."""
+        """`access` is None while access control is off. Only then `other_gates` matters."""
         self._access = access
+        self._other_gates = other_gates if access is None else None
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
         self._lists = KeptLists(machine)
@@ -96,6 +99,8 @@ class Reads:
         if this server could not confirm its leadership within the hold time. Raises
         `PermissionDenied`, also as soon as a waiting token loses its right.
         """
+        if (error := self._acl_mode_error()) is not None:
+            raise error
         if not options.min_index:
             return await self._answer(query, options, token)
         await self._validate_waiting(query, options, token)
@@ -233,27 +238,52 @@ class Reads:
     def _result(
         self, mode: str, index: int, value: Any, hidden: Filtered = Filtered.NO
     ) -> ReadResult:
-        stale = mode == "stale"
+        known_leader, last_contact_ms = self.leader_contact(mode)
         return ReadResult(
             index=max(index, self._machine.index_floor),
             value=value,
-            known_leader=not stale or bool(self._consensus.leader_id),
-            last_contact_ms=self._consensus.last_contact_ms() if stale else 0,
+            known_leader=known_leader,
+            last_contact_ms=last_contact_ms,
             mode=mode,
             filtered=hidden,
         )
 
+    def leader_contact(self, mode: str) -> tuple[bool, int]:
+        """`known_leader` and `last_contact_ms` of an answer that is given now."""
+        if mode != "stale":
+            return True, 0
+        return bool(self._consensus.leader_id), self._consensus.last_contact_ms()
+
+    # May this server answer? The response cache asks the same rules as `read`.
+
+    def may_answer(self, options: ReadOptions) -> bool:
+        """Whether `read` would answer from the local state at once, if the token allows it.
+
+        A consistent read also needs its quorum round.
+        """
+        return self._is_current(options) and self._acl_mode_error() is None
+
     async def admit(self, options: ReadOptions) -> str:
-        """Wait until this server may answer. Returns the consistency mode of the answer."""
-        if options.mode == "stale":
-            if is_fresh_enough(self._consensus.last_contact_ms(), options):
-                return "stale"
-        elif options.mode == "default" and self._consensus.try_lease_read():
-            return "default"
+        """Wait until the local state is current enough. Returns the mode of the answer."""
+        if options.mode != "consistent" and self._is_current(options):
+            return options.mode
         try:
             # Hold the read until this leader may answer (R-34).
             async with asyncio.timeout(self._hold_timeout_s):
                 await self._consensus.read_barrier(options.mode == "consistent")
-        except TimeoutError as problem:
-            raise NoLeader(self._consensus.outage) from problem
+        except TimeoutError as error:
+            raise NoLeader(self._consensus.outage) from error
         return "default" if options.mode == "stale" else options.mode
+
+    def _is_current(self, options: ReadOptions) -> bool:
+        if options.mode == "stale":
+            return is_fresh_enough(self._consensus.last_contact_ms(), options)
+        return self._consensus.try_lease_read()
+
+    def _acl_mode_error(self) -> RegistryError | None:
+        """The error of a server without access control, if others may have it."""
+        if (others := self._other_gates) is None:
+            return None
+        if self._consensus.is_leader:
+            return others.denial()
+        return None if others.allow_stale_reads() else NotLeader(self._consensus.leader_id)

@@ -1,0 +1,49 @@
+"""When a server may answer from its own state."""
+
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from registry.errors import NotLeader
+from registry.raft.shell.reports import NEVER_MS
+from registry.server.reading.reads import Reads
+from registry.state.base import ReadOptions
+from registry.state.kv import KvGet
+from registry.state.machine import StateMachine
+from registry.storage.memory import MemoryStore
+from registry.testing.consensus import AlwaysLeader
+
+
+@pytest.mark.parametrize(
+    ("options", "has_lease", "contact_ms", "may_answer", "barrier"),
+    [
+        pytest.param(ReadOptions(), True, 0, True, None, id="lease"),
+        pytest.param(ReadOptions(), False, 0, False, False, id="no lease"),
+        pytest.param(ReadOptions(mode="consistent"), True, 0, True, True, id="consistent"),
+        pytest.param(ReadOptions(mode="consistent"), False, 0, False, True, id="no quorum"),
+        pytest.param(ReadOptions(mode="stale", max_stale_ms=9), False, 9, True, None, id="fresh"),
+        pytest.param(ReadOptions(mode="stale", max_stale_ms=9), False, 10, False, False, id="old"),
+        pytest.param(ReadOptions(mode="stale"), False, NEVER_MS, False, False, id="no contact"),
+    ],
+)
+async def test_reads_and_the_cache_follow_the_same_rules(
+    options: ReadOptions, has_lease: bool, contact_ms: int, may_answer: bool, barrier: bool | None
+) -> None:
+    """`barrier` is the argument of the barrier that the read must pass, or None."""
+    machine = StateMachine(MemoryStore())
+    consensus = AlwaysLeader(machine)
+    reads = Reads(machine, consensus, hold_timeout_s=1.0)
+    read_barrier = AsyncMock(side_effect=NotLeader(None))
+    with patch.multiple(
+        consensus,
+        try_lease_read=lambda: has_lease,
+        last_contact_ms=lambda: contact_ms,
+        read_barrier=read_barrier,
+    ):
+        assert reads.may_answer(options) == may_answer
+        if barrier is None:
+            assert (await reads.read(KvGet(key=b"a"), options)).mode == options.mode
+        else:
+            with pytest.raises(NotLeader):
+                await reads.read(KvGet(key=b"a"), options)
+            read_barrier.assert_awaited_once_with(barrier)
