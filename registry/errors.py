@@ -265,6 +265,18 @@ class Locked(StorageError):
     """Another process uses the data directory."""
 
 
+class OlderFormat(StorageError):
+    """The data directory was written by a 0.x version whose formats are no longer read."""
+
+    def __init__(self, directory: object, note: str = "") -> None:
+        super().__init__(
+            f"data directory {directory}: written by an earlier 0.x version, which this version "
+            "cannot continue. Run `registry snapshot save` with the old version, start all agents "
+            "of this version with empty data directories, and run `registry snapshot restore`"
+            + note
+        )
+
+
 class NewerFormat(StorageError):
     """The data directory was written by a newer version of this program."""
 

@@ -1,6 +1,6 @@
 """Small files whose damage must stop the start: the node id, keyrings and tokens.
 
-Other programs and older versions read these files, so their formats have no room for a checksum.
+Other programs read these files, so their formats have no room for a checksum.
 It is in a second file, `NAME.guard`. The guard has the CRC-32 of each acceptable content, and then
 its own. A file without a valid guard is accepted as it is, and gets a new guard. A guard without
 its file shows that the file was deleted.
@@ -38,7 +38,7 @@ def guard_refusal(path: Path, remedy: str) -> Corrupt:
         return Corrupt(f"{path} is missing. Put it back, or delete {guard}, {remedy}")
     return Corrupt(
         f"{path} is damaged. Put an intact copy back, or delete {path} and {guard}, {remedy}. "
-        f"If you or an older version changed the file, delete only {guard.name}"
+        f"If you changed the file, delete only {guard.name}"
     )
 
 

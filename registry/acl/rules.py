@@ -62,7 +62,7 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
         word = spelling.lower()
         resource = word.removesuffix("_prefix")
         if word in OPERATOR_PARTS and str(value).lower() not in _USUAL_LEVELS:
-            continue  # older versions stored any value; see `operator_parts_error`
+            continue  # a snapshot of 0.x may have any value; see `operator_parts_error`
         if word in UNNAMED and value != "":
             rules.append(AclRule(word, "", False, _level(value, word, word), policy))
         elif resource in NAMED:

@@ -29,6 +29,7 @@ from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.access.usage_reports import UsageReports
 from registry.agent.clock import LoopClock
+from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
@@ -52,12 +53,10 @@ from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.watches.runner import Render, Watches
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
-from registry.errors import StorageError
 from registry.hooks import MetricsSink
 from registry.membership.serf.values import UserEvent
 from registry.plugins import Plugins
 from registry.plugins.lifecycle import Lifecycle
-from registry.private_files import make_private_directory
 from registry.raft.shell.disk import stored_identity
 from registry.server.access.observer import RightsObserver
 from registry.server.change_feed import RowView
@@ -108,7 +107,7 @@ class Resources:
         self.plugins.count_in(self.metrics)
         self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
         if self.data_dir is not None:
-            _make_directory(self.data_dir)
+            prepare_data_directory(self.data_dir)
         self.tokens = AgentTokens(config.acl, self.data_dir)
         #: Set once the catalog has no healthy state that this agent lost at its start.
         self.has_caught_up = asyncio.Event()
@@ -320,13 +319,3 @@ def _wants_origin(config: AgentConfig, plugins: Plugins) -> bool:
     # Sinks may run on other agents. With access control they get the accessor in any case.
     sinks = plugins.change_sinks()
     return config.acl.enabled or any(sink.wants_origin for sink in sinks)
-
-
-def _make_directory(data_dir: Path) -> None:
-    try:
-        make_private_directory(data_dir)
-    except OSError as error:
-        raise StorageError(
-            f"cannot make the data directory {data_dir}: {error.strerror}; choose one that this "
-            "user may write with -data-dir"
-        ) from error

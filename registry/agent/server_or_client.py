@@ -19,7 +19,7 @@ from registry.agent.client_backend import ClientBackend
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.cluster_file import ClusterFile
-from registry.agent.gossip.pool_settings import announced_level, lan_settings, wan_settings
+from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.anti_entropy import node_registration
@@ -55,7 +55,7 @@ from registry.server.rpc.network import NetworkSettings
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped
 from registry.state import cluster
-from registry.state.level import validate_state_level
+from registry.state.level import announced_level, validate_state_level
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.storage.birth import born_at
@@ -428,7 +428,7 @@ def server_settings(
         server_port=config.ports.server,
         tagged_addresses=node.tagged_addresses or {},
         node_meta=node.node_meta or {},
-        feature_level=announced_level(config),
+        feature_level=announced_level(config.feature_level_max),
     )
     return ServerSettings(
         facts=facts,

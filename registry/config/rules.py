@@ -262,16 +262,6 @@ def _protocol(config: AgentConfig) -> _Errors:
         yield "protocol", f"Protocol version {what}. Must be in range: [{low}, {high}]"
 
 
-def _held_features(config: AgentConfig) -> _Errors:
-    for key, is_used, level in (
-        ("acl.enabled", config.acl.enabled, 4),
-        ("auto_encrypt.allow_tls", config.auto_encrypt.allow_tls, 4),
-        ("log_engine", bool(config.first_engine), 5),
-    ):
-        if is_used and not config.allows_level(level):
-            yield key, f"{key} needs feature level {level}: raise or remove feature_level_max"
-
-
 def _times(config: AgentConfig) -> _Errors:
     keys = ("default_query_time", "max_query_time", "session_ttl_min")
     for key, time_ns in _values(config, *keys, "reconnect_timeout", "reconnect_timeout_wan"):
@@ -374,7 +364,6 @@ _RULES: tuple[_Rule, ...] = (
     partial(_at_least, "check_output_max_size", 1),
     partial(_at_least, "storage_cache_mb", 4),
     partial(_at_least, "feature_level_max", 0),
-    _held_features,
     _raft_multiplier,
     _protocol,
     _times,

@@ -526,9 +526,6 @@ class AgentConfig(Struct, frozen=True):
             server=self.ports.server if self.server else -1,
         )
 
-    def allows_level(self, level: int) -> bool:
-        return not 0 < self.feature_level_max < level
-
     @property
     def engine_name(self) -> str:
         """The name of a server's storage engine."""

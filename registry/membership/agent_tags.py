@@ -16,8 +16,11 @@ _BUILD = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}")
 
 _PORT_MAX = 65535
 
-#: A feature flag that only this product sets. Servers without it have level 1.
-_LEVEL_TAG = "ft_commands"
+#: A feature flag that only this product sets. Agents without it have level 0.
+_LEVEL_TAG = "ft_level"
+
+#: Servers of 0.x announced levels of another numbering in this tag.
+_OBSOLETE_LEVEL_TAG = "ft_commands"
 
 #: Present while the catalog may show failed checks of the agent as healthy.
 OUTDATED_TAG = "outdated"
@@ -41,6 +44,8 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
     segment: str = ""
     protocol: int = 2
     acls: int = 0  # 0 off, 1 on, 2 legacy
+    #: The highest level of replicated commands that the agent understands; 0: no tag.
+    feature_level: int = 0
     is_server: bool = False
     #: The fields below apply to servers only.
     rpc_port: int = 0
@@ -50,8 +55,6 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
     expect: int = 0
     use_tls: bool = False
     non_voter: bool = False
-    #: The highest level of replicated commands that the server understands.
-    feature_level: int = 1
 
     def to_tags(self, *, wan: bool = False) -> dict[str, str]:
         """Return the tags sorted by name, so that equal agents send equal bytes."""
@@ -66,6 +69,8 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
             "vsn_max": "3",
             "vsn_min": "2",
         }
+        if self.feature_level:
+            tags[_LEVEL_TAG] = str(self.feature_level)
         if self.is_server:
             tags |= self._server_tags(wan=wan)
         return dict(sorted(tags.items()))
@@ -86,8 +91,6 @@ class AgentTags(msgspec.Struct, frozen=True, kw_only=True):
             tags["use_tls"] = "1"
         if self.non_voter:
             tags["nonvoter"] = "1"
-        if self.feature_level > 1:
-            tags[_LEVEL_TAG] = str(self.feature_level)
         return tags
 
 
@@ -104,7 +107,7 @@ class ServerTags(msgspec.Struct, frozen=True, kw_only=True):
     raft_version: int
     wan_join_port: int
     non_voter: bool
-    feature_level: int = 1
+    feature_level: int = 0
 
 
 def read_server(tags: Mapping[str, str]) -> ServerTags | None:
@@ -133,7 +136,7 @@ def read_server(tags: Mapping[str, str]) -> ServerTags | None:
         raft_version=numbers["raft_vsn"],
         wan_join_port=numbers["wan_join_port"],
         non_voter="nonvoter" in tags,
-        feature_level=_parse_count(tags.get(_LEVEL_TAG, "1")),  # validated with the other flags
+        feature_level=_parse_count(tags.get(_LEVEL_TAG, "0")),  # validated with the other flags
     )
 
 
@@ -143,6 +146,12 @@ def is_client(tags: Mapping[str, str]) -> bool:
 
 def is_server(tags: Mapping[str, str]) -> bool:
     return tags.get("role") == SERVER_ROLE
+
+
+def is_obsolete(tags: Mapping[str, str]) -> bool:
+    """Whether an earlier 0.x version sent the tags. The first ones cannot be told from Consul."""
+    is_ours = _OBSOLETE_LEVEL_TAG in tags or ":registry-" in tags.get("build", "")
+    return is_ours and _LEVEL_TAG not in tags
 
 
 def is_cluster_id(text: str) -> bool:

@@ -10,7 +10,13 @@ from typing import TypeAlias
 
 import msgspec
 
-from registry.membership.agent_tags import UNIQUE_IDS_SINCE, build_of, is_client, read_server
+from registry.membership.agent_tags import (
+    UNIQUE_IDS_SINCE,
+    build_of,
+    is_client,
+    is_obsolete,
+    read_server,
+)
 from registry.values.members import Member, MemberStatus
 
 #: Returns why these members must not join, or None if they may.
@@ -28,7 +34,11 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
     def __call__(self, members: Sequence[Member]) -> str | None:
         ids: dict[str, str] = {}
         for member in members:
-            if reason := self._id_error(member, ids) or self._place_error(member):
+            if (
+                reason := _version_error(member)
+                or self._id_error(member, ids)
+                or self._place_error(member)
+            ):
                 return reason
         return None
 
@@ -60,8 +70,16 @@ class LanRules(msgspec.Struct, frozen=True, kw_only=True):
 def wan_merge_error(members: Sequence[Member]) -> str | None:
     """The rules of the WAN pool: it accepts servers of any datacenter."""
     for member in members:
+        if reason := _version_error(member):
+            return reason
         if read_server(member.tags) is None:
             return f"Member '{member.name}' is not a server"
+    return None
+
+
+def _version_error(member: Member) -> str | None:
+    if is_obsolete(member.tags):
+        return f"Member '{member.name}' runs an earlier 0.x version: upgrade it, or stop it"
     return None
 
 

@@ -444,6 +444,10 @@ class _Session(asyncio.Protocol):
             self.end()
 
     def _handle_hello(self, hello: Hello) -> None:
+        if hello.version < stream.VERSION_MIN:
+            self._server.log_refusal(self.host, f"caller refused: {stream.TOO_OLD}")
+            self._refuse(stream.TOO_OLD)
+            return
         reason = self._server.end_reason or self._server.admit(hello)
         caller = (
             self._channel.caller(hello, self.host) if self._channel else Caller(hello, self.host)

@@ -36,7 +36,11 @@ from registry.values.value_room import HOW_TO_RAISE
 PREFACE = b"registry-rpc\n"
 
 #: The highest supported version of the protocol. Peers use the lower one of both.
-VERSION = 1
+VERSION = 2
+
+#: Version 1 is that of 0.x agents, whose commands have other meanings.
+VERSION_MIN = 2
+TOO_OLD = "an agent of an earlier 0.x version cannot work with this one; upgrade it, or stop it"
 
 _LENGTH = struct.Struct(">I")
 
@@ -366,6 +370,8 @@ class Stream:
     def _handle_hello(self, hello: Hello) -> None:
         if hello.version < 1:
             raise RemoteProtocolError(f"protocol version {hello.version} does not exist")
+        if hello.version < VERSION_MIN and self._side is Side.DIALLER:
+            raise RemoteProtocolError(TOO_OLD)  # an acceptor says it in a Goodbye
         self.peer = hello
         if self._side is Side.DIALLER:
             self.phase = StreamPhase.OPEN

@@ -93,11 +93,11 @@ class AutopilotReport(msgspec.Struct, frozen=True):
     healthy: bool
     failure_tolerance: int
     servers: tuple[ServerHealth, ...]
-    #: Of the leader; 0 if the leader runs an earlier version.
+    #: Of the leader.
     term: int = 0
     commit_index: int = 0
     log: LogStatus = LogStatus()
-    #: Of each voter by id, if the caller has asked for it and the leader's version has it.
+    #: Of each voter by id, if the caller has asked for it.
     readiness: dict[str, Readiness] = {}
 
 

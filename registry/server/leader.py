@@ -20,8 +20,8 @@ from registry.server.expiry import SessionTimers
 from registry.server.reconcile import Reconciler
 from registry.server.restores import drop_abandoned
 from registry.server.rpc.confirmation import Confirmation
-from registry.state.base import FEATURE_LEVEL, Command, Refused
-from registry.state.cluster import IDENTITY_LEVEL, CreateIdentity, cluster_identity
+from registry.state.base import Command, Refused
+from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.kv import (
     RELEASED_MAX,
     RELEASES_TOPIC,
@@ -31,7 +31,7 @@ from registry.state.kv import (
     is_release_due,
     next_reap_ms,
 )
-from registry.state.level import RaiseLevel, has_level
+from registry.state.level import RaiseLevel, state_level
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.sessions import (
     SessionCreate,
@@ -166,7 +166,8 @@ class LeaderDuties:
         self.autopilot.begin()
         with timed(self._server.recorder, "leader.barrier"):
             await self._server.driver.barrier()
-        await self._raise_level()  # first: without an identity, the pool may have foreign members
+        if not cluster_identity(self._machine.reader).id:
+            await self._server.propose(CreateIdentity())  # first: the pool may have foreign members
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_timers())
             group.create_task(self.timers.run())
@@ -206,18 +207,12 @@ class LeaderDuties:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _raise_level(self) -> None:
-        """Raise the feature level of the state to the highest one that all servers announce.
-
-        Also creates the cluster's identity, as soon as the level allows it.
-        """
-        for level in range(FEATURE_LEVEL, 1, -1):
-            if not has_level(self._machine.reader, level):
-                with suppress(ServerTooOld):
-                    await self._server.propose(RaiseLevel(to=level))
-        reader = self._machine.reader
-        if has_level(reader, IDENTITY_LEVEL) and not cluster_identity(reader).id:
+        """Raise the feature level of the state to the highest one that all servers announce."""
+        own_level = self._server.settings.facts.feature_level
+        for level in range(own_level, state_level(self._machine.reader), -1):
             with suppress(ServerTooOld):
-                await self._server.propose(CreateIdentity())
+                await self._server.propose(RaiseLevel(to=level))
+                return
 
     async def _reap(self) -> None:
         """Delete tombstones and lock delays when they expire. Sleeps while there are none."""

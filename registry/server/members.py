@@ -16,7 +16,7 @@ from registry.errors import ServerTooOld
 from registry.membership.addresses import format_address
 from registry.membership.agent_tags import AgentTags, ServerTags, read_server
 from registry.raft.messages import Peer
-from registry.state.base import FEATURE_LEVEL
+from registry.state.level import FEATURE_LEVEL
 from registry.values.members import Member, MemberStatus
 
 

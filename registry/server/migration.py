@@ -12,7 +12,6 @@ import logging
 from typing import TYPE_CHECKING
 
 from registry.errors import (
-    NotFound,
     PermissionDenied,
     RegistryError,
     Rejected,
@@ -23,7 +22,6 @@ from registry.raft.membership import ChangePending, Seal
 from registry.raft.messages import Segment
 from registry.server.rpc.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
 from registry.server.rpc.confirmation import is_responding
-from registry.state.base import SEGMENTS_LEVEL
 
 if TYPE_CHECKING:
     from registry.server.server import Server
@@ -38,10 +36,6 @@ MOVE_LIMIT_S = 5.0
 
 #: Longer than a call to an engine, so that the other server can report its own reason.
 _ANSWER_LIMIT_S = 8.0
-
-_TOO_OLD = (
-    "feature level {} has no log engines, so upgrade it first, or remove its feature_level_max"
-)
 
 
 class Migrations:
@@ -84,8 +78,6 @@ class Migrations:
 
     async def _append_seal(self, engine: str) -> None:
         refused = f"cannot migrate to {self._target}"
-        if engine and (reasons := self._old_servers()):
-            raise Rejected(f"{refused}: {_listed(reasons)}")
         if reasons := self._unready_servers():
             raise ChangePending(f"{refused}: {_listed(reasons)}")
         if not self._driver.is_configuration_committed:
@@ -104,15 +96,6 @@ class Migrations:
             self._driver.configuration.segment.name or "none",
         )
         await self._driver.change_configuration(seal)  # refused if the servers have changed
-
-    def _old_servers(self) -> dict[str, str]:
-        """A server with `feature_level_max` would accept the seal, and lose its way back."""
-        ids = {each.id for each in self._driver.configuration.servers}
-        return {
-            each.name: _TOO_OLD.format(each.feature_level)
-            for each in self._server.known_servers()
-            if each.id in ids and each.feature_level < SEGMENTS_LEVEL
-        }
 
     def _unready_servers(self) -> dict[str, str]:
         reasons = {}
@@ -136,8 +119,6 @@ class Migrations:
                 await self._server.ask_at(self._server.address_of(server_id), call)
         except TimeoutError:
             return f"no answer within {_ANSWER_LIMIT_S:g} s"
-        except NotFound:
-            return "its version has no log engines, so upgrade it first"
         except RegistryError as problem:
             return _reason(problem)
         return None
@@ -158,10 +139,6 @@ class Migrations:
         question = SealCall(call.seal, only_confirm=True)
         if call.only_confirm or not leader or await self._call_error(leader, question):
             raise PermissionDenied("its leader has not confirmed this migration")
-        # The leader's gossip may not list this server yet.
-        level = self._server.settings.facts.feature_level
-        if call.seal.engine and level < SEGMENTS_LEVEL:
-            raise Rejected(_TOO_OLD.format(level))
         await self._driver.validate_seal(call.seal)
 
     async def _wait_for_leader(self, segment: Segment) -> None:

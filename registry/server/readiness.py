@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from registry.errors import NotFound, NotLeader, RegistryError
+from registry.errors import NotLeader, RegistryError
 from registry.raft.membership import voter_ids
 from registry.raft.quorum import majority
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
@@ -54,8 +54,6 @@ async def _ask(server: Server, call: ReadinessCall) -> Readiness:
     try:
         async with asyncio.timeout(ANSWER_S):
             found = await server.ask_at(server.address_of(call.server_id), call)
-    except NotFound:
-        found = Readiness()  # an earlier version, but it has answered
     except (RegistryError, TimeoutError):
         return Readiness("does not answer")
     if not found.problem and server.duties.autopilot.has_just_returned(call.server_id):
@@ -111,8 +109,6 @@ def judge(report: AutopilotReport, stopping: ServerHealth) -> Verdict:
     count = f"Without {name}, {left} of {len(voters)} voters can work; writes need {needed}."
     if left < needed:
         return Verdict(False, (count, *problems))
-    if not report.readiness:
-        problems.append("The leader has an earlier version, and may have missed a recent failure.")
     leads = [f"{name} is the leader. It hands over on SIGTERM."] if stopping.leader else []
     return Verdict(True, (count, *leads), tuple(problems))
 

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
-from registry.raft.messages import Configuration, Segment
+from registry.raft.messages import Configuration
 from registry.server.members import (
     MemberPool,
     ServerMember,
@@ -41,11 +41,11 @@ from registry.server.members import (
 )
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.restores import WriteCommand
-from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL, Command, Refused
+from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
-from registry.state.level import LEVEL_KEY, has_level, needed_level
+from registry.state.level import FEATURE_LEVEL, state_level
 from registry.state.machine import StateMachine
 from registry.storage.store import Reader
 from registry.tasks import is_set_within
@@ -130,8 +130,7 @@ def catalog_command(member: Member, reader: Reader, facts: LocalServerFacts) -> 
     if member.status is MemberStatus.FAILED:
         return _failed(node, reader)
     if member.status.is_gone and node is not None and not _is_self(member.name, facts):
-        kind = DeregisterMember if has_level(reader, DeregisterMember.level) else Deregister
-        return kind(node=node.node)
+        return DeregisterMember(node=node.node)
     return None
 
 
@@ -437,10 +436,8 @@ class Reconciler:
         return True
 
     def _keeps_out(self, server: ServerMember) -> bool:
-        """Whether the server is too old for the state, or for a log that has segments."""
-        needed = needed_level(self.machine.reader.get(LEVEL_KEY))
-        if self.consensus.configuration.segment != Segment():
-            needed = max(needed, SEGMENTS_LEVEL)
+        """Whether the server is too old for the state."""
+        needed = state_level(self.machine.reader)
         is_too_old = server.feature_level < needed
         if is_too_old and server.name not in self._too_old:
             self._too_old.add(server.name)

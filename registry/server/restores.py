@@ -16,9 +16,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from registry.background import in_background
-from registry.errors import ServerTooOld
 from registry.state.backup.dump import BadDump
-from registry.state.backup.old_commands import FinishRestore, StageRestore
 from registry.state.backup.restore import (
     CONFLICT,
     PIECE_BYTES,
@@ -56,30 +54,19 @@ async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
     return result
 
 
-OUTDATED = Refused(
-    "this agent is older than the leader: restore through an agent of the leader's version",
-    "bad-request",
-)
-
-
 #: A restore is dropped if its next piece does not arrive within this time.
 ABANDONED_S: Final = 600.0
-
-#: The commands that `prepare_restore` must see before they are proposed.
-RESTORE_COMMANDS: Final = (SwitchState, StageRestore, FinishRestore)
 
 
 async def prepare_restore(
     machine: StateMachine,
-    command: SwitchState | StageRestore | FinishRestore,
+    command: SwitchState,
     validate_level: Callable[[int], None],
 ) -> SwitchState | Refused:
     """Return the command to propose, or the refusal. Takes seconds for a large state.
 
     `validate_level` raises `ServerTooOld` unless all servers have the given feature level.
     """
-    if not isinstance(command, SwitchState):
-        return OUTDATED
     rows = RowReader(KEEPERS)
     read_all = machine.restores.preparation(command.digest, rows)
     if read_all is None:
@@ -89,7 +76,7 @@ async def prepare_restore(
         await in_background(read_all)
     except (BadRow, BadDump) as problem:
         return Refused(f"the snapshot cannot be restored: {problem}", "bad-request")
-    validate_level(max(rows.needed_level, command.level))
+    validate_level(rows.needed_level)
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)
 
@@ -104,9 +91,5 @@ async def drop_abandoned(machine: StateMachine, propose: WriteCommand) -> None:
             elif (left_s := progress.at_ms / 1000 + ABANDONED_S - time.time()) > 0:
                 await is_set_within(changed.event, left_s)
             else:
-                try:
-                    await propose(DropRestore(digest=progress.digest))
-                    logger.warning("dropped a restore that was not finished")
-                except ServerTooOld:
-                    # The error would restart all duties of the leader, and with them all timers.
-                    await is_set_within(changed.event, ABANDONED_S)
+                await propose(DropRestore(digest=progress.digest))
+                logger.warning("dropped a restore that was not finished")

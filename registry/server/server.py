@@ -41,7 +41,7 @@ from registry.server.members import (
 from registry.server.operations import TIMERS
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
-from registry.server.restores import RESTORE_COMMANDS, prepare_restore
+from registry.server.restores import prepare_restore
 from registry.server.rpc.calls import (
     AuthorityCall,
     Call,
@@ -60,9 +60,10 @@ from registry.server.settings import ServerSettings
 from registry.server.validation import plugin_refusal
 from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
-from registry.state.acl.tables import AclCommand, acl_index
+from registry.state.acl.login import DeleteAuthMethod, SetAuthMethod, SetBindingRule
+from registry.state.acl.tables import acl_index
+from registry.state.backup.restore import SwitchState
 from registry.state.base import (
-    LATER_FIELDS_LEVEL,
     WOULD_SUCCEED,
     Command,
     Query,
@@ -71,11 +72,10 @@ from registry.state.base import (
     Refused,
     Transaction,
 )
-from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, GiveOrder, Register
 from registry.state.kv import KvSet, SecretValue
-from registry.state.level import RaiseLevel, has_level
+from registry.state.level import needed_level, state_level
 from registry.state.limits import (
-    LARGE_VALUES_LEVEL,
     USUAL_ENTRY_BYTES,
     validate_command,
     validate_size_without_values,
@@ -105,8 +105,18 @@ FOLLOWER_HOLD_S: Final = 3.0
 #: How long a leaving server waits until it is removed from the Raft configuration.
 REMOVAL_LIMIT_S = 5.0
 
-#: The commands that need `Server._prepared`, besides those above feature level 1.
-_PREPARED_COMMANDS: Final = frozenset({*RESTORE_COMMANDS, Register, Deregister})
+#: The commands that need `Server._prepared`.
+_PREPARED_COMMANDS: Final = frozenset(
+    {
+        SwitchState,
+        Register,
+        Deregister,
+        DeregisterMember,
+        SetAuthMethod,
+        SetBindingRule,
+        DeleteAuthMethod,
+    }
+)
 
 
 class Server:
@@ -319,18 +329,16 @@ class Server:
         not all servers know. In both cases nothing was proposed.
         """
         kind, began_s = type(command), time.perf_counter()
-        if command.has_later_fields() and self.driver.is_leader:
-            self._validate_level(LATER_FIELDS_LEVEL)
+        self._validate_level(needed_level(command))
         if command.origin is not None and command.origin.is_dry_run:
             return self._dry_run(command)
-        if kind.level > 1 or kind in _PREPARED_COMMANDS:
+        if kind in _PREPARED_COMMANDS:
             prepared = await self._prepared(command)
             if isinstance(prepared, Refused):
                 return prepared
             command = prepared
         entry = stamped = command.stamped(time.time_ns() // 1_000_000)
-        # A server that knows tokens knows `Rechecked`. Without tokens, all callers are alike.
-        if checked is not None and acl_index(self.machine.reader):
+        if checked is not None and acl_index(self.machine.reader):  # else all callers are alike
             entry = Rechecked.around(stamped, checked)
         data = encode_command(entry)
         if len(data) > USUAL_ENTRY_BYTES:
@@ -348,11 +356,9 @@ class Server:
         return result
 
     def _validate_large(self, command: Command, size: int) -> None:
-        """Raise `TooLarge` or `ServerTooOld` unless this entry may exceed the usual size."""
+        """Raise `TooLarge` unless this entry may exceed the usual size."""
         validate_size_without_values(command, size)
         self.driver.validate_size(size)
-        if self.driver.is_leader:
-            self._validate_level(LARGE_VALUES_LEVEL)
 
     def _dry_run(self, command: Command) -> Any:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
@@ -372,11 +378,9 @@ class Server:
 
     async def _prepared(self, command: Command) -> Command | Refused:
         """Do the work that some commands need before they are proposed."""
-        if command.level > 1 and self.driver.is_leader:
-            self._validate_level(command.to if isinstance(command, RaiseLevel) else command.level)
-            if self.logins is not None:
-                command = await self.logins.prepared(command)
-        if isinstance(command, RESTORE_COMMANDS):
+        if self.logins is not None and self.driver.is_leader:
+            command = await self.logins.prepared(command)
+        if isinstance(command, SwitchState):
             if not self.driver.is_leader:
                 raise NotLeader(self.driver.leader_id)
             return await prepare_restore(self.machine, command, self._validate_level)
@@ -388,23 +392,18 @@ class Server:
         return command
 
     def _validate_level(self, level: int) -> None:
+        # Gossip must not decide about the first level: a forged member could prevent each write.
+        if level <= 1 or not self.driver.is_leader:
+            return
         needs = level, self.driver.configuration
-        if needs != self._level_found and not self._log_has_level(level):
+        if needs != self._level_found:
             servers, members = needs[1].servers, self.server_members()
-            if has_level(self.machine.reader, level):
+            if state_level(self.machine.reader) >= level:
                 # A restart forgets a dead server's tags. It had the level when the state got it.
                 known = {member.id for member in members}
                 servers = tuple(server for server in servers if server.id in known)
             validate_level(level, servers, members)
             self._level_found = needs
-
-    def _log_has_level(self, level: int) -> bool:
-        """Whether each server needs this feature level anyway, because the state has tokens.
-
-        Gossip must not decide then: a forged or forgotten member would prevent each revocation.
-        """
-        has_tokens = self.gate is not None and acl_index(self.machine.reader) > 0
-        return has_tokens and level <= AclCommand.level
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer from this server if the consistency mode allows it, else from the leader."""

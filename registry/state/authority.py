@@ -5,8 +5,6 @@ Only its certificate can be queried: its key leaves the servers only in a snapsh
 
 from __future__ import annotations
 
-from typing import ClassVar
-
 import msgspec
 
 from registry.state.access import any_token, servers_only, unfiltered
@@ -38,7 +36,6 @@ def stored_authority(reader: Reader) -> AgentAuthority | None:
 class CreateAuthority(Command, frozen=True, kw_only=True, tag="authority-create"):
     """Store the authority. Returns False if there is one already."""
 
-    level: ClassVar[int] = 4
     authorize = servers_only
 
     authority: AgentAuthority

@@ -15,7 +15,7 @@ from registry.acl.filtering import Filtered
 from registry.acl.rights import Rights
 from registry.state.access import validate_declared
 from registry.state.overlay import Overlay
-from registry.state.tables import index_row, rows_under
+from registry.state.tables import index_row
 from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -95,10 +95,6 @@ class Transaction(Overlay):
         if index > max_index(self, name):
             self.put(_INDEX_PREFIX + name.encode(), encode_u64(index))
 
-    def has_indexes(self) -> bool:
-        """Whether any named index was ever raised."""
-        return any(rows_under(self, _INDEX_PREFIX, limit=1))
-
     def drop_index(self, name: str) -> None:
         self.delete(_INDEX_PREFIX + name.encode("utf-8", "surrogateescape"))
 
@@ -116,16 +112,6 @@ def max_index(reader: Reader, *names: str) -> int:
         if raw is not None:
             found = max(found, decode_u64(raw))
     return found
-
-
-#: The set of commands that this version knows. Each release with new commands raises it by one.
-FEATURE_LEVEL: Final = 7
-
-#: From this level on, the state has the fields that Consul added after version 1.8.
-LATER_FIELDS_LEVEL: Final = 7
-
-#: From this level on, a server knows log engines and migrations.
-SEGMENTS_LEVEL: Final = 5
 
 
 class WriteOrigin(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -150,8 +136,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     `apply` returns a `Refused` to reject the command. The caller then undoes its changes.
     """
 
-    #: The `FEATURE_LEVEL` that introduced this command. The leader refuses to propose the command
-    #: while a server of the cluster has a lower level.
+    #: The feature level that introduced this command (`registry.state.level`).
     level: ClassVar[int] = 1
 
     #: Seconds that the leader may need for this command, in addition to the time for any command.
@@ -175,10 +160,6 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     def visible(self, rights: Rights, value: Any) -> Any:
         """The part of the result, which may be a `Refused`, that the token may see."""
         return value
-
-    def has_later_fields(self) -> bool:
-        """Whether a server below `LATER_FIELDS_LEVEL` would ignore a part of this command."""
-        return False
 
     def stamped(self, now_ms: int) -> Command:
         """A copy with the leader's wall-clock time and fresh ids filled in."""

@@ -21,9 +21,6 @@ from registry.storage.store import Reader
 
 TOPIC: Final = table_topic("cluster")
 
-#: From this feature level on, a cluster has an identity.
-IDENTITY_LEVEL: Final = 6
-
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """Each field is a UUID, or "" while there is none."""
@@ -48,7 +45,7 @@ def cluster_identity(reader: Reader) -> ClusterIdentity:
 def restored_identity(before: ClusterIdentity, backup: ClusterIdentity) -> ClusterIdentity:
     """The identity of a cluster after it has restored a backup."""
     if not backup.origin:
-        return before  # the backup is older than identities
+        return before  # a snapshot of 0.x may have no identity
     former = backup.restored_from if backup.id == before.id else backup.id
     return replace(backup, id=before.id, restored_from=former)
 
@@ -60,8 +57,6 @@ def _save(tx: Transaction, identity: ClusterIdentity) -> None:
 
 class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
     """Give the cluster an id, unless it has one."""
-
-    level: ClassVar[int] = IDENTITY_LEVEL
 
     id: str = ""
 
@@ -78,8 +73,6 @@ class CreateIdentity(Command, tag="cluster-create", frozen=True, kw_only=True):
 
 class TrustPrimary(Command, tag="cluster-trust-primary", frozen=True, kw_only=True):
     """Record whose tokens and policies count in this datacenter."""
-
-    level: ClassVar[int] = IDENTITY_LEVEL
 
     primary_origin: str
 

@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import ClassVar, Final
+from typing import Final
 
 import msgspec
 
@@ -35,7 +35,6 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Command, Query, Refused, Transaction, max_index
-from registry.state.level import SUBJECTS_LEVEL, SUBJECTS_SINCE, has_level
 from registry.state.tables import any_row, prefixes_of, rows_under, u64_row
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
@@ -204,12 +203,9 @@ def prefix_index(reader: Reader, prefix: bytes, highest_entry: int) -> int:
 
 def _missing_index(reader: Reader, key: bytes) -> int:
     """The index of a key that does not exist."""
-    if not has_level(reader, SUBJECTS_LEVEL):
-        return table_index(reader)
     raw = reader.get(_TOMBSTONES + key)
     deleted = _unknown_index(reader) if raw is None else _decode_tombstone(raw).index
-    # Below this level the index was that of the table, and an index must never fall.
-    return max(deleted, _trees_index(reader, key), max_index(reader, SUBJECTS_SINCE))
+    return max(deleted, _trees_index(reader, key))
 
 
 def _unknown_index(reader: Reader) -> int:
@@ -217,9 +213,7 @@ def _unknown_index(reader: Reader) -> int:
 
     It is never too low for a client that saw entries there before.
     """
-    if not has_level(reader, SUBJECTS_LEVEL):
-        return table_index(reader)
-    return max_index(reader, _REAPED_INDEX, SUBJECTS_SINCE)
+    return max_index(reader, _REAPED_INDEX)
 
 
 def _trees_index(reader: Reader, key: bytes) -> int:
@@ -415,13 +409,11 @@ def release_keys(tx: Transaction, session: str, release: Release) -> None:
     a lock of an ended session, and no lock delay is lost.
     """
     room = RELEASED_MAX - tx.released
-    keys = held_keys(tx, session, max(0, room + 1))  # below level 2, `room` can be negative
+    keys = held_keys(tx, session, room + 1)
     if len(keys) > room:
-        if has_level(tx, 2):
-            tx.put(_RELEASES + session.lower().encode(), _encode(release))
-            tx.touch(RELEASES_TOPIC)
-            return
-        keys = held_keys(tx, session)
+        tx.put(_RELEASES + session.lower().encode(), _encode(release))
+        tx.touch(RELEASES_TOPIC)
+        return
     tx.released += len(keys)
     for key in keys:
         _release(tx, key, get_entry(tx, key), release)
@@ -558,8 +550,6 @@ class KvRelease(Command, tag="kv-release", frozen=True, kw_only=True):
     `is_release_due` returns True.
     """
 
-    level: ClassVar[int] = 2
-
     authorize = servers_only
 
     def apply(self, tx: Transaction) -> int:
@@ -605,8 +595,7 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     raw = tx.get(table + key)
     if raw is not None and (tombstone := _decode_tombstone(raw)).due_ms <= now_ms:
         tx.delete(table + key)
-        if has_level(tx, SUBJECTS_LEVEL):
-            tx.raise_index(_REAPED_INDEX, tombstone.index)
+        tx.raise_index(_REAPED_INDEX, tombstone.index)
         tx.touch(REAPED_TOPIC)
 
 

@@ -32,9 +32,6 @@ _STORING_VERBS: Final = frozenset(("set", "cas", "lock"))
 
 USUAL_ENTRY_BYTES: Final = USUAL.entry_bytes
 
-#: From this feature level on, a server takes larger entries from its leader.
-LARGE_VALUES_LEVEL: Final = 7
-
 
 def validate_command(command: Command) -> None:
     """Raise `TooLarge` if the command would store a name, key or list above its limit."""

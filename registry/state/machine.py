@@ -39,7 +39,7 @@ from registry.state import (
 from registry.state.access import rechecked
 from registry.state.acl import explaining, grants, legacy, login, policies, replicas, setup, tokens
 from registry.state.acl import tables as acl_tables
-from registry.state.backup import old_commands, restore
+from registry.state.backup import restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
 from registry.state.backup.restore import (
     APPLIED,
@@ -88,7 +88,6 @@ FAMILIES: Final = (
     recent_queries,
     rechecked,
     restore,
-    old_commands,
     search,
     sinks,
     times,
@@ -360,8 +359,6 @@ class StateMachine:
         if type(result) is Refused:
             tx.undo()
             return result
-        if type(command) is old_commands.FinishRestore:
-            self._noted_ms = None
         if self._noted_ms is None or abs(tx.now_ms - self._noted_ms) >= GAP_MS:
             self._noted_ms = note_time(tx)
         note_subjects(tx)
@@ -389,9 +386,6 @@ class StateMachine:
         self._applied_index = applied_index
         if self.journal is not None:
             self.journal.batch_written()
-        if ALL in tx.touched:
-            self.generation += 1
-            self._indexes = last_indexes(self._store)
         if tx.touched:
             self._publish(frozenset(tx.touched))
 

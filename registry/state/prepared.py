@@ -86,9 +86,6 @@ class CreateQuery(Command, tag="query-create", frozen=True, kw_only=True):
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_query_write(rights, self.query)
 
-    def has_later_fields(self) -> bool:
-        return self.query.service.failover.targets is not None
-
     def stamped(self, now_ms: int) -> CreateQuery:
         query = msgspec.structs.replace(self.query, id=str(uuid.uuid4()))
         return msgspec.structs.replace(self, now_ms=now_ms, query=query)
@@ -104,9 +101,6 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_query_write(rights, self.query, _find_query(reader, self.query.id))
-
-    def has_later_fields(self) -> bool:
-        return self.query.service.failover.targets is not None
 
     def apply(self, tx: Transaction) -> str | Refused:
         existing = modifiable(self.query.id, _find_query(tx, self.query.id))

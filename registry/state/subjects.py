@@ -1,8 +1,8 @@
 """The index of a read's subject: the last command that touched one of its topics.
 
 The index of a table rises with every write to it. A client that blocks on one node, session or
-absent service would then return for changes of all others. So from level 6 on, each command stores
-its index for the topics that it touches, and the reads in `_READS` answer with that of theirs.
+absent service would then return for changes of all others. So each command stores its index for
+the topics that it touches, and the reads in `_READS` answer with that of theirs.
 
 Topics are hashed to a fixed number of rows, so rows of deleted things need no removal, and no index
 ever falls. If two topics share a row, a read may return early, but it never misses a change. These
@@ -19,7 +19,6 @@ from typing import Final
 from registry.state.acl import legacy, login, policies, tokens
 from registry.state.base import Query, Transaction, max_index
 from registry.state.catalog import coordinates, health, queries
-from registry.state.level import SUBJECTS_LEVEL, SUBJECTS_SINCE, has_level
 from registry.state.mesh import entries
 from registry.state.prepared import GetQuery
 from registry.state.sessions import SessionInfo, SessionsOfNode
@@ -54,14 +53,13 @@ def _row(topic: Topic) -> str:
 
 def note_subjects(tx: Transaction) -> None:
     """Store the index of the command that `tx` has just run for its topics."""
-    topics = [each for each in tx.command_topics() if each[0] not in _WITHOUT_ROWS]
-    if topics and has_level(tx, SUBJECTS_LEVEL):
-        for topic in dict.fromkeys(topics):
+    for topic in dict.fromkeys(tx.command_topics()):
+        if topic[0] not in _WITHOUT_ROWS:
             tx.mark_changed(_row(topic))
 
 
 def subject_index(reader: Reader, query: Query) -> int | None:
     """Return the index for the answer of `query`, or None if the one from its `run` applies."""
-    if type(query) not in _READS or not has_level(reader, SUBJECTS_LEVEL):
+    if type(query) not in _READS:
         return None
-    return max_index(reader, SUBJECTS_SINCE, *map(_row, query.topics(reader)))
+    return max_index(reader, *map(_row, query.topics(reader)))

@@ -8,8 +8,7 @@ seconds.
     times        index -> u64 ms since 1970
     times-last   "row" -> Last     the last recorded row
 
-The table is part of the state, so new servers and backups include it. It needs level 3 of the state
-(`registry.state.level`).
+The table is part of the state, so new servers and backups include it.
 """
 
 from __future__ import annotations
@@ -24,7 +23,6 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Query, Transaction
-from registry.state.level import has_level
 from registry.state.tables import rows_under
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
@@ -77,7 +75,7 @@ def note_time(tx: Transaction) -> int:
     raw = tx.get(_LAST)
     last = Last(0, 0) if raw is None else _decode_last(raw)
     # A time before 1970 cannot be stored, and an exception here would stop all servers.
-    if tx.now_ms < 0 or abs(tx.now_ms - last.ms) < GAP_MS or not has_level(tx, 3):
+    if tx.now_ms < 0 or abs(tx.now_ms - last.ms) < GAP_MS:
         return last.ms
     tx.put(_TIMES + encode_u64(tx.index), encode_u64(tx.now_ms))
     tx.put(_LAST, _encode(Last(tx.now_ms, last.count + 1)))

@@ -34,7 +34,6 @@ from registry.state.catalog.records import (
     get_service,
 )
 from registry.state.kv import KvEntry, KvValue, SecretValue
-from registry.state.level import has_level
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values import limits
@@ -45,8 +44,6 @@ from registry.values.uuids import strict_uuid_error
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
-#: Servers below `LATER_FIELDS_LEVEL` allow only this many.
-_EARLIER_OPERATIONS_MAX: Final = 64
 #: Limits for get-tree in a transaction that writes: every server reads these keys while it applies
 #: the command.
 READ_KEYS_MAX: Final = 4096
@@ -216,13 +213,6 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
     authorize = _authorize_each
     visible = _visible_results
 
-    def has_later_fields(self) -> bool:
-        return len(self.operations) > _EARLIER_OPERATIONS_MAX or any(
-            catalog.uses_later_fields(_target(each).record)
-            for each in self.operations
-            if not isinstance(each, KvOperation)
-        )
-
     def apply(self, tx: Transaction) -> TxnOutcome:
         if kv.is_release_due(tx):  # an ended session must hold no lock on these keys
             for operation in self.operations:
@@ -277,7 +267,7 @@ def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> T
         for place, operation in enumerate(operations)
         if isinstance(operation, KvOperation) and operation.verb == "get-tree" and operation.key
     ]
-    if not trees or not has_level(tx, 2):
+    if not trees:
         return None
     keys, size = 0, 0
     for place, prefix in trees:

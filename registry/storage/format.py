@@ -9,29 +9,23 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from registry.errors import Corrupt, DamagedStore, NewerFormat
+from registry.errors import Corrupt, DamagedStore, NewerFormat, OlderFormat
 from registry.storage.keys import META
 from registry.storage.store import Batch, Store
 
-#: The format of a new store.
-FIRST_FORMAT = 1
-
-#: The format of a store once its log names a log engine. Older programs would run Raft on that log.
-SEGMENTS_FORMAT = 2
-
-#: The newest format that this program can read.
-FORMAT = SEGMENTS_FORMAT
+#: The lower numbers belong to 0.x versions, whose logs have commands with other meanings.
+FORMAT = 3
 
 FORMAT_KEY = META + b"format"
 
 
 def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
-    """Reject a store that this program would misread; write `FIRST_FORMAT` into an empty one.
+    """Reject a store that this program would misread; write `FORMAT` into an empty one.
 
     Every durable engine calls this before it returns a store. The version is synced, so that no
     directory has data without one. If `stamp` is False (read-only), an empty store stays empty.
 
-    Raises `NewerFormat`, or `Corrupt` if there is data without a version.
+    Raises `OlderFormat`, `NewerFormat`, or `Corrupt` if there is data without a version.
     """
     raw = store.get(FORMAT_KEY)
     if raw is None:
@@ -42,11 +36,13 @@ def check_format(store: Store, directory: Path, *, stamp: bool = True) -> None:
             )
         if stamp:
             batch = Batch()
-            batch.put(FORMAT_KEY, str(FIRST_FORMAT).encode())
+            batch.put(FORMAT_KEY, str(FORMAT).encode())
             store.write(batch)
             store.sync()
     elif not raw.isdigit():
         raise DamagedStore(directory, f"the format version is unreadable: {raw!r}", directory)
+    elif int(raw) < FORMAT:
+        raise OlderFormat(directory)
     elif int(raw) > FORMAT:
         raise NewerFormat(
             f"data directory {directory}: written in format {int(raw)}, this version reads formats "

@@ -485,8 +485,8 @@ class RocksStore:
         `read_only` needs no lock and changes nothing. It shows the data of a stopped agent, or of a
         running one as of now.
 
-        Raises `Locked`, `Corrupt`, `DiskFull`, `NewerFormat`, or `StorageError` if the directory
-        cannot be used at all.
+        Raises `Locked`, `Corrupt`, `DiskFull`, `OlderFormat`, `NewerFormat`, or `StorageError` if
+        the directory cannot be used at all.
         """
         synced: SyncedFile | None = None
         cache = Cache(_BLOCK_CACHE_BYTES)

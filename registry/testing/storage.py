@@ -30,8 +30,8 @@ from typing import Any, ClassVar
 
 import pytest
 
-from registry.errors import Locked, NewerFormat, StorageError
-from registry.storage.format import FIRST_FORMAT, FORMAT, FORMAT_KEY
+from registry.errors import Locked, NewerFormat, OlderFormat, StorageError
+from registry.storage.format import FORMAT, FORMAT_KEY
 from registry.storage.store import Batch, Reader, Store
 from registry.testing.storage_writer import check_whole
 
@@ -432,7 +432,7 @@ class StoreContract:
 
     def test_a_new_store_records_its_format(self, store: Store) -> None:
         self.only_durable()
-        assert store.get(FORMAT_KEY) == str(FIRST_FORMAT).encode()
+        assert store.get(FORMAT_KEY) == str(FORMAT).encode()
 
     def test_a_newer_format_is_rejected_and_not_changed(self, directory: Path) -> None:
         self.only_durable()
@@ -442,6 +442,16 @@ class StoreContract:
         store.close()
         for _ in range(2):
             with pytest.raises(NewerFormat, match=f"format {FORMAT + 1}.*run the newer version"):
+                self.open(directory)
+
+    def test_a_store_of_0_x_is_rejected_and_not_changed(self, directory: Path) -> None:
+        self.only_durable()
+        store = self.open(directory)
+        put(store, (FORMAT_KEY, b"2"))
+        store.sync()
+        store.close()
+        for _ in range(2):
+            with pytest.raises(OlderFormat, match="snapshot save"):
                 self.open(directory)
 
     def test_a_killed_writer_loses_no_synced_batch(self, directory: Path) -> None:

@@ -6,6 +6,7 @@ import random
 from fnmatch import fnmatch
 from pathlib import Path
 
+from registry.agent.data_directory import LAYOUT_FILE
 from support.campaign import size
 
 #: Positions for each file in `make campaign NAME=damage`; 0 selects the short form.
@@ -45,6 +46,7 @@ DISPENSABLE = (
     "auto_encrypt/agent.pem",
     "auto_encrypt/ca.pem",
     "*.guard",
+    LAYOUT_FILE,  # unless it is deleted: see `tests/upgrades`
     CHECK_STATE,
 )
 

@@ -31,6 +31,7 @@ from damage.files import (
     kind_of,
     validate_message,
 )
+from registry.agent.data_directory import LAYOUT_FILE
 from registry.errors import Corrupt
 from registry.raft.messages import SnapshotMeta
 from registry.raft.shell.disk import DiskLog
@@ -128,7 +129,8 @@ def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str
                 by_kind[kind_of(name)].append((state, name))
     for kind, files in by_kind.items():
         # A reset needs the other members of a cluster, so `test_remedies.py` has it.
-        damages = [how for how in DAMAGES if how != "delete" or kind not in RESET_BY_DELETING]
+        undeleted = (*RESET_BY_DELETING, LAYOUT_FILE)
+        damages = [how for how in DAMAGES if how != "delete" or kind not in undeleted]
         if ROUNDS:
             yield from ((*file, how) for file in files for how in damages)
             more = ("flip", "flip", "cut") * ROUNDS

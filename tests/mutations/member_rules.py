@@ -15,7 +15,7 @@ from registry.server.rpc.raft_transport import RpcTransport
 MEMBER_RULES = {
     "old-joiner": Rule(
         "the leader adds a server that is too old for the state",
-        [(Reconciler._keeps_out, "self.machine.reader.get(LEVEL_KEY)", "None")],
+        [(Reconciler._keeps_out, "state_level(self.machine.reader)", "1")],
         "server/test_joining.py::test_a_server_below_the_level_of_the_state_joins_after_its_upgrade",
     ),
     "single-removal": Rule(

@@ -97,11 +97,11 @@ async def test_forged_gossip_cannot_prevent_a_revocation(servers: list[Any]) -> 
     async with guarded_agent() as agent:
         stolen, server = await agent.issue('operator = "read"'), servers[0]
         (real,) = server.pool.members()
-        tags = {name: value for name, value in real.tags.items() if name != "ft_commands"}
+        tags = {name: value for name, value in real.tags.items() if name != "ft_level"}
         forged = replace(real, tags=tags)
         server.pool.members = lambda: [forged]
         server.member_changed(forged)
-        assert server.server_members()[0].feature_level == 1
+        assert server.server_members()[0].feature_level == 0
         await agent.ok(f"DELETE acl/token/{stolen.accessor}")
 
 

@@ -166,7 +166,7 @@ CAMPAIGNS = {
         _tests("tests/browser/test_scale.py -s"),
     ),
     "upgrade": Campaign(
-        "from the last release's wheel to the present one and back, three times, under load",
+        "to a pretended next version and back, three times, under load",
         _tests("tests/upgrades/test_rolling.py -s --timeout=1800"),
     ),
 }

@@ -16,7 +16,7 @@ import msgspec
 
 from registry.state.access.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
-from registry.state.base import FEATURE_LEVEL, Command
+from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, GiveOrder, Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.orders import (
@@ -39,7 +39,7 @@ from registry.state.kv import (
     KvRelease,
     KvSet,
 )
-from registry.state.level import RaiseLevel
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.state.operator import AutopilotSettings, SetAutopilot
@@ -255,13 +255,12 @@ class RandomCommands:
             name=name,
             settings=settings,
             cas_index=self._one(None, None, self._old_index()),
-            must_fit=self._one(False, True),
         )
 
     def delete_entry(self) -> Command:
         kind = self._one("ingress-gateway", "terminating-gateway", "service-defaults")
         name = self._one("gateway", "web")
-        return DeleteConfigEntry(kind=kind, name=name, must_fit=self._one(False, True))
+        return DeleteConfigEntry(kind=kind, name=name)
 
     def move_nodes(self) -> Command:
         point = Coordinate(vec=(self._chance.random(),) + (0.0,) * 7)

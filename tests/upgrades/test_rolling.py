@@ -1,38 +1,34 @@
-"""Three servers and a client go from the last release to this version and back, under load.
+"""Three servers and a client go from this version to a pretended next one and back, under load.
 
-`REGISTRY_UPGRADE_FROM` names another commit. The short form runs the sources of this version. Its
-campaign runs their wheel, also kills agents, and ends the upgrade.
+The next version is a copy of the sources with a higher feature level. The campaign also kills
+agents, and ends the upgrade.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
+import shutil
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from registry.client import ApiError, Client
+from registry.client import ApiError
 from registry.server.leader import REAP_INTERVAL_SECONDS
-from registry.state.backup.dump import read_dump
-from registry.state.base import FEATURE_LEVEL
+from registry.state.level import FEATURE_LEVEL
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address
 from registry.testing.process import AgentProcess, wait_until
 from support.campaign import IS_LONG, size
 from support.history_load import HistoryLoad, wait_for_equal_state
 from support.kv_load import RetryingClient
-from support.packages import REPOSITORY, install_registry
+from support.packages import REPOSITORY
 from support.seeds import seed_from
-from support.upgrades.releases import LAST_RELEASE, history_error, install_commit, level_of
-from support.upgrades.stored import answers_now, config_for, fill, snapshot_of
+from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 
 pytestmark = pytest.mark.slow
 
-RELEASE = os.environ.get("REGISTRY_UPGRADE_FROM") or LAST_RELEASE
 ROUNDS = size(1, 3)
 SEED = seed_from("REGISTRY_UPGRADE_SEED")
 
@@ -56,9 +52,16 @@ class Version(NamedTuple):
         agent.write_config("20-version.json", self.config)
 
 
-def level_of_state(client: Client) -> int:
-    rows = dict(read_dump([unquote_to_bytes(snapshot_of(client)["state.bin"])]))
-    return int.from_bytes(rows.get(b"slevel\0\0state", b"\1"))
+def next_version(site: Path) -> Path:
+    """Copy the package to `site`, and raise its feature level."""
+    shutil.copytree(
+        REPOSITORY / "registry", site / "registry", ignore=shutil.ignore_patterns("node_modules")
+    )
+    module, line = site / "registry/state/level.py", "FEATURE_LEVEL: Final = {}\n"
+    module.write_text(
+        module.read_text().replace(line.format(FEATURE_LEVEL), line.format(FEATURE_LEVEL + 1))
+    )
+    return site
 
 
 async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> None:
@@ -75,12 +78,12 @@ async def watch(agent: AgentProcess, mode: str, index: int, value: bytes) -> Non
 class Upgrade:
     """Restarts agents, and checks after each restart that nothing is lost."""
 
-    def __init__(self, cluster: AgentCluster, level: int) -> None:
+    def __init__(self, cluster: AgentCluster) -> None:
         self.cluster, self.rng = cluster, random.Random(SEED)
         self.load = HistoryLoad(cluster.agents, "load/", self.rng)
         self.client = client = cluster.clients[0].client
         self.restarts = 0
-        self.answers = fill(client, level)
+        self.answers = fill(client)
         self.services = {
             each.name: set(each.client.get("/v1/agent/services").json()) for each in cluster.agents
         }
@@ -109,22 +112,6 @@ class Upgrade:
                 version.install(agent)
                 await asyncio.to_thread(self._start, agent)
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
-            if agent.client is self.client and level_of(version.site) < 6:
-                # These versions do not read `check-states` (operations.md), so report again.
-                report = {"Status": "passing", "Output": "fine"}
-                self.client.put("/v1/agent/check/update/service:web", json_body=report)
-            await asyncio.to_thread(self._check, agent)
-
-    async def restart_all(self, version: Version) -> None:
-        await self.load.progress()
-        for agent in reversed(self.cluster.agents):
-            self.restarts += 1
-            await asyncio.to_thread(self._change_services, agent)
-        for agent in reversed(self.cluster.agents):
-            await asyncio.to_thread(agent.stop)
-            version.install(agent)
-        await asyncio.to_thread(self.cluster.start)
-        for agent in self.cluster.agents:
             await asyncio.to_thread(self._check, agent)
 
     def _change_services(self, agent: AgentProcess) -> None:
@@ -160,45 +147,37 @@ class Upgrade:
 
 
 async def test_a_rolling_upgrade_and_the_way_back(tmp_path: Path) -> None:
-    if reason := history_error(RELEASE):
-        pytest.skip(reason)
-    old = Version(install_commit(RELEASE, tmp_path / "old"), {})
-    level = level_of(old.site)
-    site = install_registry(tmp_path / "new") if IS_LONG else REPOSITORY
-    new = Version(site, {"encrypt_verify_rpc": level >= 4})
-    held = Version(site, new.config | {"feature_level_max": level})
+    old, new = Version(REPOSITORY, {}), Version(next_version(tmp_path / "next"), {})
+    held = Version(new.site, {"feature_level_max": FEATURE_LEVEL})
     route = [held, old] * ROUNDS
     if IS_LONG:
         route += [held, new]
-    config = CONFIG | config_for(level, tmp_path)
-    secrets = {"secrets": config.pop("secrets")} if "secrets" in config else {}
+    config = CONFIG | config_for(tmp_path)
+    secrets = {"secrets": config.pop("secrets")}
     hosts = [Host(loopback_address(), prefix=("env", "PYTHONPATH=site")) for _ in range(4)]
     cluster = AgentCluster(tmp_path, clients=1, hosts=hosts, config=config)
     for agent in cluster.agents:
         old.install(agent)
         agent.write_config("30-secrets.json", secrets if agent in cluster.servers else {})
     with cluster:
-        upgrade = Upgrade(cluster, level)
-        load, state_level = upgrade.load, level
+        upgrade = Upgrade(cluster)
+        load = upgrade.load
         async with load.running():
             for version in route:
-                # The first 0.2.0 cannot prove its identity, so newer servers ignore its messages.
-                await (upgrade.roll if level > 1 else upgrade.restart_all)(version)
-                state_level = FEATURE_LEVEL if version is new else state_level
+                await upgrade.roll(version)
+                level = FEATURE_LEVEL + 1 if version is new else FEATURE_LEVEL
                 async with asyncio.timeout(2 * REAP_INTERVAL_SECONDS):  # the leader tries so often
-                    while level_of_state(upgrade.client) != state_level:  # noqa: ASYNC110 - a process
+                    while level_of_state(upgrade.client) != level:  # noqa: ASYNC110 - a process
                         await asyncio.sleep(1)
                 for server in cluster.servers:
                     tags = server.client.get("/v1/agent/self").json()["Member"]["Tags"]
-                    assert int(tags.get("ft_commands", 1)) == (
-                        FEATURE_LEVEL if version is new else level
-                    )
+                    assert int(tags["ft_level"]) == level
             await load.progress()
         assert not load.violations(upgrade.client)
         wait_for_equal_state(cluster.servers)
     logs = "".join(agent.log_path.read_text() for agent in cluster.agents)
     print(
-        f"\nfrom {RELEASE}: {upgrade.restarts} restarts, {logs.count('installed a snapshot')} "
+        f"\n{upgrade.restarts} restarts, {logs.count('installed a snapshot')} "
         f"snapshots installed; {load}; seed {SEED}"
     )
     assert "Traceback" not in logs

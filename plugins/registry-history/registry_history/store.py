@@ -30,7 +30,7 @@ import msgspec
 
 from registry.hooks import Change, PlaceLost
 
-FORMAT = 1
+FORMAT = 2
 
 #: Maximum total size of the values in one page.
 PAGE_BYTES_MAX = 8 * 1024 * 1024
@@ -44,9 +44,11 @@ CREATE TABLE versions (
     time_ms INTEGER NOT NULL, witnessed INTEGER NOT NULL,
     until_idx INTEGER, until_ms INTEGER,
     flags INTEGER NOT NULL, session TEXT NOT NULL, client TEXT NOT NULL, reason TEXT NOT NULL,
-    value BLOB,
+    accessor TEXT NOT NULL DEFAULT '', identity TEXT NOT NULL DEFAULT '',
+    secret INTEGER NOT NULL DEFAULT 0, value BLOB,
     UNIQUE (key, idx)
 );
+CREATE INDEX versions_by_index ON versions (idx);
 CREATE INDEX versions_by_end ON versions (until_ms) WHERE until_ms IS NOT NULL;
 CREATE TABLE forgotten (key BLOB PRIMARY KEY, since INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE gaps (after INTEGER NOT NULL, until INTEGER NOT NULL);
@@ -158,13 +160,6 @@ class HistoryStore:
             self._db.executescript(script)
         elif found != FORMAT:
             raise RuntimeError(f"the history is of format {found}, this plugin's is {FORMAT}")
-        columns = {name for _, name, *_ in self._db.execute("PRAGMA table_info(versions)")}
-        for name in sorted({"identity", "accessor"} - columns):  # earlier versions lack them
-            self._db.execute(f"ALTER TABLE versions ADD COLUMN {name} TEXT NOT NULL DEFAULT ''")
-        if "secret" not in columns:
-            self._db.execute("ALTER TABLE versions ADD COLUMN secret INTEGER NOT NULL DEFAULT 0")
-        # Files of earlier versions lack this index.
-        self._db.execute("CREATE INDEX IF NOT EXISTS versions_by_index ON versions (idx)")
         self._db.execute("CREATE TEMP TABLE reset_keys (key BLOB PRIMARY KEY) WITHOUT ROWID")
 
     def close(self) -> None:

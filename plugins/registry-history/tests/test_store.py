@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -94,22 +93,6 @@ def test_a_version_has_time_client_and_reason(store: HistoryStore) -> None:
         reason="because",
     )
     assert (deleted.index, deleted.is_deletion, deleted.time_ms) == (6, True, 360_000)
-
-
-def test_a_file_of_an_earlier_version_is_upgraded(tmp_path: Path) -> None:
-    store = open_store(tmp_path)
-    store.apply([*whole_state(1), put(5, "a", b"1")])
-    store.close()
-    earlier = sqlite3.connect(tmp_path / "history.db")
-    earlier.execute("ALTER TABLE versions DROP COLUMN identity")
-    earlier.execute("ALTER TABLE versions DROP COLUMN accessor")
-    earlier.close()
-    store = open_store(tmp_path)
-    origin = Origin(identity=Identity("alice"))
-    store.apply([*whole_state(5, ("a", b"1", 5)), put(6, "a", b"2", origin=origin)])
-    found = store.versions(b"a", limit=10).versions
-    assert [(each.value, each.identity) for each in found] == [(b"2", "alice"), (b"1", "")]
-    store.close()
 
 
 def test_repeated_changes_are_skipped(store: HistoryStore) -> None:
@@ -341,5 +324,5 @@ def test_a_file_of_another_format_is_rejected(tmp_path: Path) -> None:
     with sqlite3.connect(tmp_path / "history.db") as database:
         database.execute("PRAGMA user_version=99")
     database.close()
-    with pytest.raises(RuntimeError, match="of format 99, this plugin's is 1"):
+    with pytest.raises(RuntimeError, match="of format 99, this plugin's is 2"):
         open_store(tmp_path)

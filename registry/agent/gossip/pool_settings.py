@@ -16,7 +16,7 @@ from registry.membership.merge_rules import LanRules, wan_merge_error
 from registry.membership.serf.config import SerfConfig
 from registry.membership.settings import Network, PoolSettings
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
-from registry.state.base import FEATURE_LEVEL
+from registry.state.level import announced_level
 from registry.state.regexp import compile_pattern
 from registry.values.durations import MILLISECOND
 from registry.values.recorder import Recorder
@@ -82,12 +82,8 @@ def agent_tags(config: AgentConfig, node_id: str) -> AgentTags:
         bootstrap=config.bootstrap or config.dev_mode,
         expect=config.bootstrap_expect,
         use_tls=bool(config.tls.internal_rpc.cert_file),
-        feature_level=announced_level(config),
+        feature_level=announced_level(config.feature_level_max),
     )
-
-
-def announced_level(config: AgentConfig) -> int:
-    return min(config.feature_level_max or FEATURE_LEVEL, FEATURE_LEVEL)
 
 
 def _swim(config: AgentConfig, gossip: Gossip, base: SwimConfig) -> SwimConfig:

@@ -2,8 +2,6 @@
 
 The file `check-states` has one line of JSON for each change; the last line of a check counts. Lines
 are not synced: the system's cache outlives the process, and after a reboot no state is trusted.
-
-Earlier versions stored the reports of TTL checks in `checks/state/`. The first write removes them.
 """
 
 from __future__ import annotations
@@ -12,7 +10,7 @@ import asyncio
 import logging
 import time
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -24,7 +22,6 @@ from registry.agent.local.records import CheckProgress, LocalCheck
 from registry.private_files import (
     make_private_directory,
     open_private,
-    remove_tree,
     replace_private_file,
 )
 from registry.tasks import wait_despite_cancellation
@@ -56,12 +53,6 @@ class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     critical_since: float | None = None
     successes: int = 0
     failures: int = 0
-
-
-class _OldReport(msgspec.Struct, frozen=True):
-    check_id: str
-    status: str
-    output: str
 
 
 _encode = msgspec.json.Encoder().encode
@@ -98,7 +89,7 @@ class CheckStates:
     def restore(self, check: LocalCheck, state: CheckState) -> None:
         """Give the check its stored state, or make it critical if that cannot be trusted."""
         wall, now = self._clock.wall(), self._clock.monotonic()
-        is_same_probe = state.probe in (None, check.probe)
+        is_same_probe = state.probe == check.probe
         # A TTL check has its own deadline.
         is_recent = wall <= state.trusted_until or (is_same_probe and check.definition.ttl_ns)
         if state.boot_id != self._boot_id or state.saved_at > wall + 1 or not is_recent:
@@ -160,7 +151,7 @@ class _StateFile:
     """The methods block, and must not run at the same time. Each line starts with its checksum."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._path, self._old_directory = data_dir / "check-states", data_dir / "checks" / "state"
+        self._path = data_dir / "check-states"
         self._lines: dict[str, bytes] = {}
         self._room_bytes = 0  # until the next rewrite
         self._has_failed = False
@@ -174,20 +165,7 @@ class _StateFile:
                     if line[:9] == _checksum(line[9:]):
                         state = msgspec.json.decode(line[9:], type=CheckState)
                         states[state.check_id] = state
-        states |= {state.check_id: state for state in self._old_states(boot)}
         return boot, {check_id: state for check_id, state in states.items() if state.status}
-
-    def _old_states(self, boot: str) -> Iterator[CheckState]:
-        booted_at = time.time() - time.monotonic()
-        for path in self._old_directory.glob("*"):
-            with suppress(OSError, ValueError):
-                old = msgspec.json.decode(path.read_bytes(), type=_OldReport)
-                ran_at = path.stat().st_mtime
-                yield CheckState(
-                    **msgspec.structs.asdict(old),
-                    boot_id=boot if ran_at > booted_at else "",
-                    ran_at=ran_at,
-                )
 
     def write(self, states: list[CheckState]) -> None:
         """Store changes. After an error, the file is removed: it would have outdated states."""
@@ -216,7 +194,6 @@ class _StateFile:
         content = b"".join(self._lines.values())
         make_private_directory(self._path.parent)
         replace_private_file(self._path, content)
-        remove_tree(self._old_directory)
         self._room_bytes = max(len(content), REWRITE_BYTES_MIN)
 
 

@@ -17,7 +17,7 @@ from typing import Final
 from registry.agent.local.records import FROM_FILE
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
-from registry.errors import NotFound, RegistryError, RemoteProtocolError, ServerTooOld
+from registry.errors import NotFound, RegistryError
 from registry.state.base import ReadOptions
 from registry.state.catalog.orders import (
     BEGIN_MAINTENANCE,
@@ -58,11 +58,7 @@ class Orders:
     async def execute_all(self) -> None:
         """Execute all orders and remove them from the servers. Raises `RegistryError` if none
         answers."""
-        try:
-            found = await self._backend.read(OrdersOfNode(node=self._node), self._options)
-        except RemoteProtocolError:
-            logger.debug("orders are not supported: the server is too old")
-            return
+        found = await self._backend.read(OrdersOfNode(node=self._node), self._options)
         standing: AgentOrders = found.value
         self._stored_sources = standing.sources
         done = [order.modify_index for order in standing.orders if await self._execute(order)]
@@ -100,11 +96,8 @@ class Orders:
         sources = self._sources()
         if sources == self._stored_sources:
             return
-        try:
-            if await self._backend.write(ReportSources(node=self._node, services=sources)) is True:
-                self._stored_sources = sources
-        except (ServerTooOld, RemoteProtocolError):
-            logger.debug("service sources are not supported: a server is too old")
+        if await self._backend.write(ReportSources(node=self._node, services=sources)) is True:
+            self._stored_sources = sources
 
     def _sources(self) -> dict[str, RegistrationSource]:
         files, found = self._files(), dict[str, RegistrationSource]()

@@ -10,9 +10,8 @@ Zeros follow the last line. Only removals may use them up, so that they succeed 
 least one zero remains, so a file without one was truncated.
 
 The last record of a line has its checksum: `["crc", "CHECKSUM", null]`, or `"crc+"` if the line was
-written together with the line before it. Older versions read that as a removal without effect, and
-write lines without it. The empty file `NAME.guard` says that the file must exist and be intact.
-Without the guard, damaged lines are skipped.
+written together with the line before it. The empty file `NAME.guard` says that the file must exist
+and be intact. Without the guard, damaged lines are skipped.
 """
 
 from __future__ import annotations
@@ -191,9 +190,9 @@ def _line(records: bytes, *, continues: bool = False) -> bytes:
 def _read_line(line: bytes) -> EncodedRecords:
     """Raises `ValueError` if the line is damaged."""
     found = _CHECKSUM.fullmatch(line, line.rfind(b",["))
-    if found and found[1] != checksum(line[1 : found.start()]):
+    if not found or found[1] != checksum(line[1 : found.start()]):
         raise ValueError("wrong checksum")
-    return {each[:2]: encode_record(*each) for each in _decode_line(line)}
+    return {each[:2]: encode_record(*each) for each in _decode_line(line)[:-1]}
 
 
 def _has_damaged_line_feed(rest: bytes) -> bool:

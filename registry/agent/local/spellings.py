@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
-
 from registry.values.catalog import fold
 
 
 class Spellings:
     """Finds the id of a record by any spelling. The first spelling lasts as long as the record."""
 
-    def __init__(self, records: Container[str]) -> None:
-        self._records = records
+    def __init__(self) -> None:
         self._by_folded: dict[str, str] = {}
 
     def of(self, given: str) -> str:
         """Return the id of the record that `given` names, or `given` if there is none."""
-        # Earlier versions have stored ids that differ only in case. Each stays removable.
-        return given if given in self._records else self._by_folded.get(fold(given), given)
+        return self._by_folded.get(fold(given), given)
 
     def add(self, record_id: str) -> None:
         self._by_folded[fold(record_id)] = record_id

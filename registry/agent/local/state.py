@@ -115,7 +115,7 @@ class LocalState:
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         #: The methods that take an id from a client accept it in any case.
-        self.service_ids, self.check_ids = Spellings(self.services), Spellings(self.checks)
+        self.service_ids, self.check_ids = Spellings(), Spellings()
         #: What the catalog does not have yet, so that a sync costs what changed, not what exists.
         #: Anti-entropy removes an entry after it has written it.
         self.unsynced_services: dict[str, LocalService] = {}
@@ -132,7 +132,7 @@ class LocalState:
         self._topics = TopicHub()
         self._check_types = check_types
         self._backend = backend
-        self._persistence = Persistence(data_dir, keeps_old_files=not config.allows_level(4))
+        self._persistence = Persistence(data_dir)
         self._scheduler = CheckScheduler()
         self._changes = ChangeQueue(self._persistence, self.check, self._install)
         self._starts = StartQueue(self.clock, self.chance)

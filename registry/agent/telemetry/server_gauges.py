@@ -74,7 +74,7 @@ class ServerGauges:
             try:
                 async with asyncio.timeout(WAIT_S):
                     reported = leader, await server.ask_at(address, HealthCall())
-            except (RegistryError, TimeoutError):  # for example, the leader has an older version
+            except (RegistryError, TimeoutError):
                 reported = None
         self._reported = reported
 

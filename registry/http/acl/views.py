@@ -147,7 +147,7 @@ def token_view(token: Token) -> TokenObject:
 
 
 def listed_token_view(token: Token) -> TokenObject:
-    secret = token.secret_id or UNSET  # older servers send none
+    secret = token.secret_id or UNSET
     return replace(
         token_view(token), secret_id=secret, rules=UNSET, legacy=bool(token.rules) or UNSET
     )

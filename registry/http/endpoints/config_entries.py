@@ -95,7 +95,7 @@ async def delete(request: ApiRequest) -> dict[str, str] | bool:
         raise _UNKNOWN_KIND.error(kind)
     cas_index = CAS.of(request) if CAS.text_of(request) else None
     command = entries.DeleteConfigEntry(
-        kind=kind, name=entries.stored_name(kind, name), cas_index=cas_index, must_fit=True
+        kind=kind, name=entries.stored_name(kind, name), cas_index=cas_index
     )
     is_deleted = await write(request, command)
     return {} if cas_index is None else bool(is_deleted)

@@ -69,8 +69,8 @@ async def origins(request: ApiRequest) -> dict[str, OriginObject]:
     """Return where the services of a node were registered.
 
     By service id: `file` with its path, `http` with the address of the client that registered it
-    with the node's agent unless that was on the same machine, or `catalog`. Services on agents of
-    earlier versions are missing. A new service may appear a minute later.
+    with the node's agent unless that was on the same machine, or `catalog`. A new service
+    may appear a minute later.
     """
     request.declare(subjects.of_node(_NODE.of(request)))
     target = await _find_target(request)
@@ -192,8 +192,6 @@ async def _give_order(
     who = f"the agent of {target.name}"
     if target.agent == CRITICAL:
         return f"{who} is down, and will do it if it is back within three days"
-    if target.standing.sources is None:
-        return f"{who} runs an earlier version, and will do it after an upgrade"
     with suppress(TimeoutError):
         async with asyncio.timeout(DONE_S):
             await _wait_until_done(request, target.name, index)

@@ -44,7 +44,6 @@ from registry.raft.messages import (
     Segment,
     SnapshotMeta,
 )
-from registry.storage.format import FORMAT_KEY, SEGMENTS_FORMAT
 from registry.storage.keys import RAFT, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Store, prefix_stop
 
@@ -299,9 +298,6 @@ class DiskLog:
             for index in range(entries[0].index, self.last_index() + 1):
                 batch.delete(_key(index))
             batch.operations += map(_put_entry, entries)
-            for entry in entries:
-                if entry.kind is _CONFIGURATION:
-                    _raise_format(batch, decode_configuration(entry))
         self._store.write(batch)
         # Only after the write: if the store refuses the batch, this object stays unchanged.
         self.hard_state = hard_state or self.hard_state
@@ -327,7 +323,6 @@ class DiskLog:
         complete the installation, because the old state may be incomplete (R-52)."""
         batch = Batch()
         batch.put(_PENDING, _frame(meta))
-        _raise_format(batch, meta.configuration)
         self._store.write(batch)
         self.pending_install = meta
 
@@ -345,7 +340,6 @@ class DiskLog:
     def _restart_after(self, meta: SnapshotMeta, batch: Batch) -> None:
         """Drop the whole log and make `meta` the base, atomically with `batch`."""
         batch.put(_BASE, _frame(meta))
-        _raise_format(batch, meta.configuration)
         if self._terms:
             batch.delete_range(_key(self.first_index()), _key(self.last_index() + 1))
         self._store.write(batch)
@@ -448,12 +442,6 @@ def bootstrap(store: Store, configuration: Configuration, identity: ServerIdenti
 
 
 # -- encoding --------------------------------------------------------------------------------
-
-
-def _raise_format(batch: Batch, configuration: Configuration) -> None:
-    """Make older programs refuse the store, if they would misread this configuration."""
-    if configuration.segment != Segment():
-        batch.put(FORMAT_KEY, str(SEGMENTS_FORMAT).encode())
 
 
 def _key(index: int) -> bytes:

@@ -150,8 +150,8 @@ class AcceptingChannel(Channel):
             self._keyed = KeyLayer(Side.ACCEPTOR, self._keys())
         elif self._security.rules.accepts_only_with_key:
             raise RemoteProtocolError(
-                "it does not prove the gossip key; for agents of version 0.2, set"
-                " encrypt_verify_rpc = false until all are upgraded"
+                "it does not prove the gossip key; set encrypt_verify_rpc = false until all"
+                " agents have one"
             )
         return data.removeprefix(MARK)
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final, get_args
 from msgspec.structs import replace
 
 from registry.errors import NotLeader
-from registry.server.members import validate_level
 from registry.server.validation import plugin_refusal
 from registry.state.access.rechecked import OVERTAKEN, CheckedRights, Contested
 from registry.state.base import Command, ReadOptions
@@ -20,9 +19,6 @@ if TYPE_CHECKING:
 
 #: How often a command is checked and proposed while other writes keep changing the owners.
 _ATTEMPTS: Final = range(3)
-
-#: The feature level that introduced `SecretValue`.
-SECRETS_LEVEL: Final = 4
 
 _CONTESTED: Final = frozenset(get_args(Contested))
 
@@ -58,7 +54,6 @@ async def propose_checked(server: Server, gate: Gate, command: Command, token: s
         if not writes and type(command) is Txn:
             writes = None
         if (secrets.is_needed or carries_secret(command)) and secrets.secret_keys(command):
-            validate_level(SECRETS_LEVEL, driver.configuration.servers, server.server_members())
             result = await secrets.propose(command, rights, partial(server.propose, checked=writes))
         else:
             result = await server.propose(command, writes)

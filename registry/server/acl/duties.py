@@ -8,14 +8,13 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from registry.errors import PermissionDenied, Rejected, ServerTooOld
+from registry.errors import PermissionDenied, Rejected
 from registry.server.acl.settings import AclSettings
 from registry.server.rpc.calls import AclBootstrapCall
 from registry.state.acl.setup import BootstrapAcl, SetUpAcl, bootstrap_index
 from registry.state.acl.tables import RIGHTS_TOPIC, first_to_expire
 from registry.state.acl.tokens import ReapTokens
-from registry.state.base import LATER_FIELDS_LEVEL, Command, ReadOptions, Refused
-from registry.state.level import LEVEL_TOPIC, RaiseLevel, has_level
+from registry.state.base import Command, ReadOptions, Refused
 from registry.state.topics import ALL, Topic
 from registry.tasks import is_set_within
 from registry.values.acl import Token
@@ -82,7 +81,7 @@ class AclDuties:
             raise Rejected(f"Invalid bootstrap reset file: {remedy}") from None
 
     def _note_restore(self, topics: frozenset[Topic]) -> None:
-        if ALL in topics or LEVEL_TOPIC in topics:
+        if ALL in topics:
             self._gate.prepare = self._set_up_first
 
     async def _set_up_first(self, token: str, is_open: bool) -> None:
@@ -90,13 +89,12 @@ class AclDuties:
         if not self._setup.is_needed(self._machine.reader):
             self._gate.prepare = None
         elif self._server.driver.is_leader:
-            with suppress(ServerTooOld):
-                await self._server.propose(self._setup)
+            await self._server.propose(self._setup)
 
     async def _keep_set_up(self) -> None:
-        """Create the built-in objects, now, after each restore, and for each new level."""
+        """Create the built-in objects, now and after each restore."""
         while True:
-            with self._machine.topics.waiting((ALL, LEVEL_TOPIC)) as restored:
+            with self._machine.topics.waiting((ALL,)) as restored:
                 while self._setup.is_needed(self._machine.reader):
                     await self._propose(self._setup)
                 self._gate.prepare = None
@@ -106,10 +104,6 @@ class AclDuties:
                         "gets one: run `registry acl bootstrap` now"
                     )
                 await restored.event.wait()
-            if not has_level(self._machine.reader, LATER_FIELDS_LEVEL):
-                # An old snapshot must not leave the cluster without the read-only policy for long.
-                with suppress(ServerTooOld):
-                    await self._server.propose(RaiseLevel(to=LATER_FIELDS_LEVEL))
 
     async def _reap(self) -> None:
         """Delete each token when it expires. This also ends the blocking reads that use it."""
@@ -124,11 +118,8 @@ class AclDuties:
                     await self._propose(ReapTokens())
 
     async def _propose(self, command: Command) -> None:
-        """Propose a duty. An old server must not stop the other duties of the leader."""
-        try:
-            result = await self._server.propose(command)
-        except ServerTooOld as problem:
-            result = Refused(str(problem))
+        """Propose a duty. A refusal is logged, and delays the next attempt."""
+        result = await self._server.propose(command)
         if isinstance(result, Refused):
             logger.warning("cannot update access control: error=%s", result.reason)
             await asyncio.sleep(_RETRY_S)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from registry.errors import PrimaryChanged, RegistryError, ServerTooOld, Unavailable
+from registry.errors import PrimaryChanged
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.cluster import GetOrigin, TrustPrimary, cluster_identity
 from registry.storage.store import Reader
@@ -55,16 +55,10 @@ class PrimaryIdentity:
         Returns the index of the primary's last restore. An answer with a lower index is from the
         data before that restore.
         """
-        try:
-            answer = await self._read_primary(GetOrigin(), ReadOptions())
-        except RegistryError as error:
-            if self._trusted or isinstance(error, Unavailable):
-                raise
-            return 0  # an older version does not know the query
+        answer = await self._read_primary(GetOrigin(), ReadOptions())
         origin = answer.value
         if origin and not self._trusted:
-            with suppress(ServerTooOld):
-                await self._propose(TrustPrimary(primary_origin=origin))
+            await self._propose(TrustPrimary(primary_origin=origin))
         elif origin != self._trusted and await asyncio.to_thread(self._is_accepted, origin):
             await self._propose(TrustPrimary(primary_origin=origin))
             logger.warning("accepted a new primary datacenter: identity=%s", origin or "none")

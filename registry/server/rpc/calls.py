@@ -210,7 +210,7 @@ class ServerFacts(msgspec.Struct, frozen=True, array_like=True):
     configuration_index: int
     configuration: list[dict[str, Any]]
     log: LogStatus = LogStatus()
-    #: The autopilot settings of its files, and its default for `min_quorum`. None: an old version.
+    #: The autopilot settings of its files (None if hidden), and its default for `min_quorum`.
     autopilot: AutopilotSettings | None = None
     default_min_quorum: int = 0
 
@@ -404,7 +404,7 @@ class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):
 
     @classmethod
     def from_body(cls, body: bytes) -> Self:
-        return cls(bool(body) and decode(body, bool))  # earlier versions send an empty body
+        return cls(decode(body, bool))
 
 
 class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
@@ -564,8 +564,7 @@ class ReadCall(msgspec.Struct, frozen=True, array_like=True):
 class ReadAnswer(msgspec.Struct, frozen=True, array_like=True):
     """A `ReadResult` with its value encoded.
 
-    If `handle` is above 0, the value is long: the caller fetches its pages with `READ_ON`. Only
-    callers that set `takes_pages` get such an answer.
+    If `handle` is above 0, the value is long: the caller fetches its pages with `READ_ON`.
     """
 
     index: int

@@ -18,8 +18,8 @@ from registry.server.rpc.connection_rules import validate_caller
 from registry.server.rpc.kept_pages import KeptPages, new_handle
 from registry.state.backup.dump import StateDump
 from registry.state.machine import decode_command, decode_query
-from registry.state.pages import Pages, joined
-from registry.state.results import encode_envelope, encode_result
+from registry.state.pages import Pages
+from registry.state.results import encode_result
 from registry.tasks import shielded
 from registry.throttle import take_turn
 from registry.values import limits
@@ -158,10 +158,8 @@ class ServerCalls:
         value, handle = b"", 0
         if not isinstance(result.value, Pages):
             value = encode_result(result.value)
-        elif call.options.takes_pages:
+        else:
             handle = self._pages.keep(caller, result.value)
-        else:  # an agent of an older version
-            value = encode_envelope(joined(result.value.pieces))
         return calls.encode(
             calls.ReadAnswer(
                 result.index,

@@ -10,7 +10,7 @@ Therefore `authorize` of these commands is part of `apply`: a change of it needs
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -61,8 +61,6 @@ class _LoggedRights(Rights):
 
 class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
     """Apply `command` if it needs no rights but `writes`. Returns its result, or `OVERTAKEN`."""
-
-    level: ClassVar[int] = 4
 
     command: Contested
     writes: tuple[str, ...]  # such as "service:web"

@@ -28,13 +28,12 @@ from registry.state.acl.tables import (
     AclQuery,
     TokenMaker,
     find_token,
-    has_later_fields,
     login_key,
     remove_token,
     save_token,
     with_current_links,
 )
-from registry.state.acl.tokens import LIFETIME_NS_MIN, lifetime_ns_max
+from registry.state.acl.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
 from registry.state.acl.validation import (
     NAME_CHARACTERS,
     lookup_error,
@@ -97,9 +96,6 @@ class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True)
 
     method: AclAuthMethod
 
-    def has_later_fields(self) -> bool:
-        return bool(self.method.token_name_format)
-
     def outcome(self, reader: Reader) -> AclAuthMethod | Refused:
         """The method to store. Without a type, it keeps the one that it has."""
         method = self.method
@@ -107,7 +103,7 @@ class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True)
             if method.type not in ("", known.type):
                 return Refused("the Type field of an Auth Method is immutable")
             method = replace(method, name=known.name, type=known.type)
-        error = _method_error(method, lifetime_ns_max(reader))
+        error = _method_error(method)
         return Refused(error) if error else method
 
     def apply(self, tx: Transaction) -> AclAuthMethod | Refused:
@@ -119,7 +115,7 @@ class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True)
         return method
 
 
-def _method_error(method: AclAuthMethod, longest_ns: int) -> str | None:
+def _method_error(method: AclAuthMethod) -> str | None:
     if not method.name:
         return "Invalid Auth Method: no Name is set"
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,128}", method.name):
@@ -127,9 +123,11 @@ def _method_error(method: AclAuthMethod, longest_ns: int) -> str | None:
     if method.token_locality not in ("", "local", "global"):
         return "Invalid Auth Method: TokenLocality should be one of 'local' or 'global'"
     ttl_ns = method.max_token_ttl_ns
-    if not ttl_ns or LIFETIME_NS_MIN <= ttl_ns <= longest_ns:
+    if not ttl_ns or LIFETIME_NS_MIN <= ttl_ns <= LIFETIME_NS_MAX:
         return None
-    side, limit = ("less", LIFETIME_NS_MIN) if ttl_ns < LIFETIME_NS_MIN else ("more", longest_ns)
+    side, limit = (
+        ("less", LIFETIME_NS_MIN) if ttl_ns < LIFETIME_NS_MIN else ("more", LIFETIME_NS_MAX)
+    )
     return f"MaxTokenTTL {format_duration(ttl_ns)} cannot be {side} than {format_duration(limit)}"
 
 
@@ -181,10 +179,6 @@ class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=Tru
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
-    def has_later_fields(self) -> bool:
-        is_later_type = self.rule.bind_type in ("policy", "templated-policy")
-        return is_later_type or self.rule.bind_vars is not None
-
     def owner(self, reader: Reader) -> AclAuthMethod | Refused:
         """The auth method of the rule."""
         name = self.rule.auth_method
@@ -235,9 +229,6 @@ class CompleteLogin(AclDuty, TokenMaker, tag="acl-login", frozen=True, kw_only=T
     method_index: Unsigned
     rules: tuple[BindingRule, ...]
 
-    def has_later_fields(self) -> bool:
-        return bool(self.token.policies) or has_later_fields(self.token)
-
     def apply(self, tx: Transaction) -> Token | Refused:
         method = find_method(tx, self.token.auth_method)
         if (
@@ -246,7 +237,7 @@ class CompleteLogin(AclDuty, TokenMaker, tag="acl-login", frozen=True, kw_only=T
             or any(_find_rule(tx, rule.id) != rule for rule in self.rules)
         ):
             return Refused("the auth method has changed during the login; try again")
-        token = with_current_links(tx, with_merged_identities(tx, self.completed(self.token)))
+        token = with_current_links(tx, with_merged_identities(self.completed(self.token)))
         identities = token.service_identities or token.node_identities
         if not (token.roles or token.policies or token.templated_policies or identities):
             return Refused("Permission denied", "forbidden")

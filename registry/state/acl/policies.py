@@ -16,7 +16,6 @@ from registry.state.acl.tables import (
     RULES_INDEX,
     AclQuery,
     GlobalCommand,
-    has_later_fields,
 )
 from registry.state.acl.validation import (
     identities_error,
@@ -26,8 +25,7 @@ from registry.state.acl.validation import (
     size_refusal,
     with_merged_identities,
 )
-from registry.state.base import LATER_FIELDS_LEVEL, Listing, Refused, Transaction, max_index
-from registry.state.level import has_level
+from registry.state.base import Listing, Refused, Transaction, max_index
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import (
@@ -61,7 +59,7 @@ class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
             naming_error(tx, POLICIES, policy, is_new=not self.policy.id)
             or _builtin_error(tx, policy)
             or rules_error(policy.rules, policy.name)
-            or (has_level(tx, LATER_FIELDS_LEVEL) and operator_parts_error(policy.rules))
+            or operator_parts_error(policy.rules)
         )
         return Refused(error) if error else size_refusal(policy) or POLICIES.save(tx, policy)
 
@@ -122,9 +120,6 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
-    def has_later_fields(self) -> bool:
-        return has_later_fields(self.role)
-
     def apply(self, tx: Transaction) -> AclRole | Refused:
         role = replace(self.role, id=self.role.id.lower() or self.new_id)
         error = (
@@ -134,7 +129,7 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
         )
         if error:
             return Refused(error)
-        role = _with_current_links(tx, with_merged_identities(tx, role))
+        role = _with_current_links(tx, with_merged_identities(role))
         return size_refusal(role) or ROLES.save(tx, role)
 
 

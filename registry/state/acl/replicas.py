@@ -21,7 +21,6 @@ from registry.state.acl.tables import (
     acl_index,
     content_hash,
     find_token,
-    has_later_fields,
     remove_token,
     save_token,
     token_with_secret,
@@ -93,10 +92,6 @@ class StoreReplicas(AclDuty, tag="acl-replicas-store", frozen=True, kw_only=True
     """Store records that the primary datacenter has validated."""
 
     replicas: Replicas
-
-    def has_later_fields(self) -> bool:
-        holders: list[AclRole | Token] = [*self.replicas.roles, *self.replicas.tokens]
-        return any(map(has_later_fields, holders))
 
     def apply(self, tx: Transaction) -> None:
         close_bootstrap(tx)  # a server that lacks `primary_datacenter` acts as the primary

@@ -18,8 +18,7 @@ from registry.state.acl.tables import (
 )
 from registry.state.acl.tokens import ids_error
 from registry.state.backup.restore import Indexes, last_indexes
-from registry.state.base import LATER_FIELDS_LEVEL, Refused, Transaction, max_index
-from registry.state.level import has_level
+from registry.state.base import Refused, Transaction, max_index
 from registry.storage.store import Reader
 from registry.values.acl import (
     ANONYMOUS_ACCESSOR,
@@ -52,6 +51,8 @@ _MANAGEMENT: Final = Policy(
                 for each in NAMED
                 if each not in ("key", "service")
             ),
+            # Otherwise `mesh = "read"` in a second policy would restrict a management token.
+            *(f'{resource} = "write"' for resource in OPERATOR_PARTS),
         ]
     ),
 )
@@ -95,28 +96,25 @@ def close_bootstrap(tx: Transaction) -> None:
         tx.mark_changed(_BOOTSTRAP_INDEX)
 
 
-def _lacks_read_only(reader: Reader) -> bool:
-    return has_level(reader, LATER_FIELDS_LEVEL) and not POLICIES.get(reader, READ_ONLY_POLICY_ID)
-
-
 class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
     """Create the built-in objects that are missing. A master token counts as the bootstrap."""
 
     master_secret: str = ""
 
     def is_needed(self, reader: Reader) -> bool:
-        if _lacks_read_only(reader) or (self.master_secret and not bootstrap_index(reader)):
+        if POLICIES.get(reader, READ_ONLY_POLICY_ID) is None:
+            return True
+        if self.master_secret and not bootstrap_index(reader):
             return True
         secrets = (ANONYMOUS_SECRET, self.master_secret)
         return any(token_with_secret(reader, secret) is None for secret in secrets if secret)
 
     def apply(self, tx: Transaction) -> None:
-        management = POLICIES.get(tx, MANAGEMENT_POLICY_ID) or POLICIES.save(tx, _MANAGEMENT)
-        if _lacks_read_only(tx):
+        if POLICIES.get(tx, READ_ONLY_POLICY_ID) is None:
+            # A snapshot of 0.x may have the management policy alone, with fewer rules.
+            management = POLICIES.get(tx, MANAGEMENT_POLICY_ID) or _MANAGEMENT
+            POLICIES.save(tx, replace(management, rules=_MANAGEMENT.rules))
             POLICIES.save(tx, _READ_ONLY)
-            # Otherwise `mesh = "read"` in a second policy would restrict a management token.
-            parts = "".join(f'\n{resource} = "write"' for resource in OPERATOR_PARTS)
-            POLICIES.save(tx, replace(management, rules=_MANAGEMENT.rules + parts))
         if find_token(tx, ANONYMOUS_ACCESSOR) is None:
             save_token(tx, self.completed(_ANONYMOUS))
         if secret := self.master_secret:

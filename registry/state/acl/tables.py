@@ -22,8 +22,7 @@ from msgspec.structs import replace
 
 from registry.acl.rights import Rights
 from registry.errors import PermissionDenied
-from registry.state.base import LATER_FIELDS_LEVEL, Command, Query, Transaction, max_index
-from registry.state.level import has_level
+from registry.state.base import Command, Query, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -46,8 +45,6 @@ _Named = TypeVar("_Named", bound=Policy | AclRole)
 
 class AclCommand(Command, frozen=True, kw_only=True):
     """A change of access control. It needs acl write."""
-
-    level: ClassVar[int] = 4
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         rights.validate("acl", "", "write")
@@ -190,10 +187,6 @@ LOGINS: Final = Table("acl-logins", _Pointer)
 _POLICY_NAMES, _ROLE_NAMES = POLICIES.names, ROLES.names
 
 
-def has_later_fields(holder: Token | AclRole) -> bool:
-    return bool(holder.templated_policies or (isinstance(holder, Token) and holder.name))
-
-
 def acl_index(reader: Reader) -> int:
     """The index of the last change of any token, policy or role."""
     return max_index(reader, RULES_INDEX, TOKENS_INDEX, _LOCAL_TOKENS_INDEX)
@@ -215,8 +208,6 @@ def first_to_expire(reader: Reader) -> Token | None:
 
 def save_token(tx: Transaction, token: Token) -> Token:
     """Store a valid token, and return it with its indexes."""
-    if token.expires_zone_s and not has_level(tx, LATER_FIELDS_LEVEL):
-        token = replace(token, expires_zone_s=0)  # as on older servers
     token = tx.with_indexes(token, remove_token(tx, token.accessor_id))
     pointer = _Pointer(token.accessor_id.lower())
     TOKENS.put(tx, token, pointer.id)

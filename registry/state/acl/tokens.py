@@ -30,7 +30,6 @@ from registry.state.acl.tables import (
     acl_index,
     find_token,
     first_to_expire,
-    has_later_fields,
     link_topics,
     remove_token,
     save_token,
@@ -45,26 +44,21 @@ from registry.state.acl.validation import (
     size_refusal,
     with_merged_identities,
 )
-from registry.state.base import LATER_FIELDS_LEVEL, Listing, Refused, Transaction
-from registry.state.level import has_level
+from registry.state.base import Listing, Refused, Transaction
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, AclRole, Policy, Token
-from registry.values.durations import HOUR, MILLISECOND, SECOND, format_duration
+from registry.values.durations import MILLISECOND, SECOND, format_duration
 from registry.values.quote import quote
 from registry.values.uuids import strict_uuid_error
 
 LIFETIME_NS_MIN: Final = 60 * SECOND
+LIFETIME_NS_MAX: Final = 2**63 - 1  # the longest duration of Go
 
 RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
 #: Expired tokens that one command deletes. This takes a few milliseconds.
 _REAPED_MAX: Final = 64
-
-
-def lifetime_ns_max(reader: Reader) -> int:
-    """The longest lifetime of a token that expires: the longest duration of Go, once a day."""
-    return 2**63 - 1 if has_level(reader, LATER_FIELDS_LEVEL) else 24 * HOUR
 
 
 class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True):
@@ -73,15 +67,12 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
     token: Token
     ttl_ns: int = 0
 
-    def has_later_fields(self) -> bool:
-        return has_later_fields(self.token)
-
     def is_global(self, reader: Reader) -> bool:
         return not self.token.local
 
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.completed(self.token)
-        if error := ids_error(tx, token) or self._expiry_error(lifetime_ns_max(tx)):
+        if error := ids_error(tx, token) or self._expiry_error():
             return Refused(error)
         if token.auth_method:
             return Refused("AuthMethod field is disallowed outside of Login")
@@ -89,19 +80,19 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
             token = replace(token, expires_ms=self.now_ms + self.ttl_ns // MILLISECOND)
         return _save_valid(tx, token)
 
-    def _expiry_error(self, longest_ns: int) -> str | None:
+    def _expiry_error(self) -> str | None:
         expires_ms = self.token.expires_ms
         if self.ttl_ns < 0:
             return f"Token Expiration TTL '{format_duration(self.ttl_ns)}' should be > 0"
         if self.ttl_ns and expires_ms:
             return "Token Expiration TTL and Expiration Time cannot both be set"
         left_ns = self.ttl_ns or (expires_ms - self.now_ms) * MILLISECOND
-        if not (self.ttl_ns or expires_ms) or LIFETIME_NS_MIN <= left_ns <= longest_ns:
+        if not (self.ttl_ns or expires_ms) or LIFETIME_NS_MIN <= left_ns <= LIFETIME_NS_MAX:
             return None
         if left_ns < 0:
             return "ExpirationTime cannot be before CreateTime"
         is_short = left_ns < LIFETIME_NS_MIN
-        side, limit_ns = ("less", LIFETIME_NS_MIN) if is_short else ("more", longest_ns)
+        side, limit_ns = ("less", LIFETIME_NS_MIN) if is_short else ("more", LIFETIME_NS_MAX)
         return (
             f"ExpirationTime cannot be {side} than {format_duration(limit_ns)} in the future "
             f"(was {format_duration(left_ns)})"
@@ -138,7 +129,7 @@ def _save_valid(tx: Transaction, token: Token) -> Token | Refused:
         return Refused(error)
     if token.rules or token.legacy_type:
         return Refused("Rules cannot be specified for this token")
-    token = with_current_links(tx, with_merged_identities(tx, token))
+    token = with_current_links(tx, with_merged_identities(token))
     return size_refusal(token) or save_token(tx, token)
 
 
@@ -152,9 +143,6 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
 
     token: Token
     ttl_ns: int = 0
-
-    def has_later_fields(self) -> bool:
-        return has_later_fields(self.token)
 
     def is_global(self, reader: Reader) -> bool:
         return not (self.token.local or _is_local(reader, self.token.accessor_id))

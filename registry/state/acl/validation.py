@@ -9,8 +9,7 @@ from msgspec.structs import astuple, replace
 
 from registry.acl.templates import is_identity_name, template_error
 from registry.state.acl.tables import NamedTable, canonical_bytes
-from registry.state.base import LATER_FIELDS_LEVEL, Refused
-from registry.state.level import has_level
+from registry.state.base import Refused
 from registry.storage.store import Reader
 from registry.values.acl import (
     READ_ONLY_POLICY_ID,
@@ -57,7 +56,7 @@ def naming_error(
     noun, title = table.noun, table.noun.title()
     if not record.name:
         return f"Invalid {title}: no Name is set"
-    if isinstance(record, Policy) and "/" in record.name and has_level(reader, LATER_FIELDS_LEVEL):
+    if isinstance(record, Policy) and "/" in record.name:
         if not is_policy_name(record.name):
             return f"Invalid Policy: invalid Name. {_POLICY_CHARACTERS}"
         if record.name.lower().startswith("builtin/") and record.id != READ_ONLY_POLICY_ID:
@@ -112,23 +111,22 @@ def identities_error(holder: Token | AclRole) -> str | None:
     return next(filter(None, map(template_error, holder.templated_policies)), None)
 
 
-def with_merged_identities(reader: Reader, holder: _Holder) -> _Holder:
+def with_merged_identities(holder: _Holder) -> _Holder:
     """The token or role with each identity and templated policy once.
 
     A list without duplicates keeps its order, because clients compare what they read with what they
-    wrote. Other lists of identities are sorted, as are all below `LATER_FIELDS_LEVEL`.
+    wrote. Other lists of identities are sorted.
     """
-    keeps_order = has_level(reader, LATER_FIELDS_LEVEL)
     services, nodes = holder.service_identities, holder.node_identities
     scopes: dict[str, list[tuple[str, ...]]] = {}
     for service in services:
         scopes.setdefault(service.service_name, []).append(service.datacenters)
-    if not keeps_order or len(scopes) < len(services):
+    if len(scopes) < len(services):
         services = tuple(
             ServiceIdentity(name, tuple(sorted(set().union(*lists))) if all(lists) else ())
             for name, lists in sorted(scopes.items())
         )
-    if not keeps_order or len(set(nodes)) < len(nodes):
+    if len(set(nodes)) < len(nodes):
         nodes = tuple(sorted(set(nodes), key=astuple))
     templated = tuple(dict.fromkeys(holder.templated_policies))
     return replace(

@@ -39,7 +39,7 @@ from registry.state.access import (
     needs,
 )
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
-from registry.state.backup.rows import INDEX_MAX, RowReader
+from registry.state.backup.rows import INDEX_MAX, OBSOLETE_TABLES, RowReader
 from registry.state.base import Command, Refused, Transaction
 from registry.state.cluster import (
     IDENTITY_KEY,
@@ -67,14 +67,10 @@ _PIECES = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
 _INDEXES = STATE + encode_parts("restored-indexes")
-_OWN_ROWS = (_RESTORE_ROWS, APPLIED)
 
-OLD_PIECES = STATE + encode_parts("restore")  # used by `old_commands`
+_NOT_RESTORED = (_RESTORE_ROWS, APPLIED, *OBSOLETE_TABLES)
 
-PLAIN_ROWS: Final = dict.fromkeys(
-    (APPLIED, _PIECES, _PROGRESS, _INDEXES, OLD_PIECES),
-    any_row,
-)
+PLAIN_ROWS: Final = dict.fromkeys((APPLIED, _PIECES, _PROGRESS, _INDEXES), any_row)
 
 CONFLICT: Final = Refused("another restore came in between; nothing was restored", "conflict")
 
@@ -135,8 +131,6 @@ class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
     Piece 0 starts a restore and deletes the pieces of an earlier one.
     """
 
-    level: ClassVar[int] = 2
-
     number: Unsigned
     data: bytes
 
@@ -158,8 +152,6 @@ class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
 
 class DropRestore(Command, frozen=True, kw_only=True, tag="restore-drop"):
     """Delete the pieces of an abandoned restore, unless another one has started since."""
-
-    level: ClassVar[int] = 2
 
     digest: bytes
 
@@ -186,7 +178,6 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     read every row of the staged state. `Restores.switch` executes the command, between two batches.
     """
 
-    level: ClassVar[int] = 2
     takes_s: ClassVar[float] = 600.0
 
     digest: bytes
@@ -262,7 +253,7 @@ class Restores:
             pairs = pace.through(pairs)
         if rows is not None:
             pairs = rows.validate_rows(pairs)
-        staged = self._store.stage(pair for pair in pairs if not pair[0].startswith(_OWN_ROWS))
+        staged = self._store.stage(pair for pair in pairs if not pair[0].startswith(_NOT_RESTORED))
         former, self._prepared = self._prepared, (progress.digest, staged)
         if former is not None:
             former[1].discard()

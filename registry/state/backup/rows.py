@@ -15,15 +15,19 @@ import msgspec
 
 from registry.errors import Rejected
 from registry.state.backup.dump import Pair
-from registry.state.level import LEVEL_KEY, needed_level
-from registry.state.tables import Table
-from registry.storage.keys import STATE
+from registry.state.level import LEVEL_KEY
+from registry.state.tables import Table, any_row
+from registry.storage.keys import STATE, decode_u64, encode_parts
 
 #: Reads a row: its key without the table's prefix, and its value.
 ReadRow = Callable[[bytes, bytes], int]
 
 #: JavaScript clients cannot represent higher numbers exactly.
 INDEX_MAX: Final = 1 << 53
+
+#: Tables in snapshots of 0.x that a restore leaves out: a level of another numbering, and the
+#: pieces of an unfinished restore. All other rows of these snapshots are valid as they are.
+OBSOLETE_TABLES: Final = (STATE + encode_parts("level"), STATE + encode_parts("restore"))
 
 _SHOWN_MAX = 200
 
@@ -43,7 +47,7 @@ class RowReader:
     def __init__(self, families: Iterable[ModuleType]) -> None:
         self.highest_index = 0
         self.needed_level = 1
-        self._tables: dict[bytes, ReadRow] = {}
+        self._tables: dict[bytes, ReadRow] = dict.fromkeys(OBSOLETE_TABLES, any_row)
         for family in families:
             self._tables.update(getattr(family, "PLAIN_ROWS", {}))
             for value in vars(family).values():
@@ -66,7 +70,7 @@ class RowReader:
                 raise BadRow(name, key[end:], f"{index} is not a valid index")
             self.highest_index = max(self.highest_index, index)
             if key == LEVEL_KEY:
-                self.needed_level = needed_level(value)
+                self.needed_level = decode_u64(value)
             yield key, value
 
 

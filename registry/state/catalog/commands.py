@@ -12,7 +12,7 @@ The indexes (sent as `X-Consul-Index`):
     service_last_extinction    a service lost its last instance. Reads of an unknown service return
                                it; if it was never raised, the highest index of the tables
 
-From level 6 on, most reads send the index of their subject instead (`registry.state.subjects`).
+Most reads send the index of their subject instead (`registry.state.subjects`).
 
 Writing a record that is already there changes no index and touches no topic.
 """
@@ -20,7 +20,7 @@ Writing a record that is already there changes no index and touches no topic.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -73,7 +73,6 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
-from registry.state.level import SUBJECTS_LEVEL, has_level
 from registry.state.mesh.proxy_rules import mesh_error
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
@@ -125,9 +124,6 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
             beside.append(fold(self.service.id or self.service.name))
         for check in self.checks:
             validate_check_write(rights, reader, self.node, check, beside)
-
-    def has_later_fields(self) -> bool:
-        return bool(self.locality) or any(map(uses_later_fields, (self.service, *self.checks)))
 
     def apply(self, tx: Transaction) -> bool | Refused:
         if refused := node_refusal(self.node, self.id):
@@ -230,8 +226,6 @@ class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True,
     holders rely on the TTL.
     """
 
-    level: ClassVar[int] = 6
-
     def apply(self, tx: Transaction) -> bool | Refused:
         delete_node(tx, self.node, spares_ttl=True)
         return True
@@ -243,8 +237,6 @@ class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
     Returns its index, or `Refused` if the node or service does not exist. A service to remove is
     deleted from the catalog immediately.
     """
-
-    level: ClassVar[int] = 3
 
     node: str
     service_id: str = ""
@@ -301,16 +293,6 @@ def prepare_service(service: Service) -> Service | Refused:
     return service
 
 
-def uses_later_fields(record: Node | Service | Check | None) -> bool:
-    """Whether the record sets a field that servers below `LATER_FIELDS_LEVEL` do not store."""
-    if isinstance(record, Check):
-        spec = record.definition
-        return bool(spec.h2ping or spec.h2ping_use_tls or spec.disable_redirects)
-    if isinstance(record, Service) and record.socket_path:
-        return True
-    return record is not None and bool(record.locality)
-
-
 def _check_type(spec: CheckSpec) -> str:
     """The type of check that a definition describes: the first one that matches, or ""."""
     timed = spec.interval_ns > 0
@@ -343,7 +325,7 @@ def set_node(tx: Transaction, node: Node) -> Refused | None:
             who = f'"{node.id}"' if existing is None else f'"{node.id}" ({node.address})'
             return Refused(f"Error while renaming Node ID: {who}: {error}")
         if existing is not None:
-            delete_node(tx, existing.node, spares_ttl=has_level(tx, DeregisterMember.level))
+            delete_node(tx, existing.node, spares_ttl=True)
     existing = existing or get_node(tx, node.node)
     if not _is_same(node, existing):
         _store_node(tx, tx.with_indexes(node, existing))
@@ -435,8 +417,7 @@ def _store_service(tx: Transaction, service: Service, existing: Service | None) 
         tx.touch(connect_topic(destination))
     tx.mark_changed("services", table_topic("services"), node_services_topic(service.node))
     _mark_instances_changed(tx, service.name)
-    is_relabelled = existing and (existing.name, existing.tags) != (service.name, service.tags)
-    if is_relabelled and has_level(tx, SUBJECTS_LEVEL):
+    if existing and (existing.name, existing.tags) != (service.name, service.tags):
         for check in list(checks_of_instance(tx, service)):
             set_check(tx, check, has_node=True)  # copies the name and tags
 

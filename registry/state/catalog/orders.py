@@ -8,12 +8,12 @@ message makes it do that immediately. An agent that is down finds the order when
     orders      node, service id -> Order            the latest for each instance
     sources     node             -> Sources          reported by the agent
 
-A node has a row in `sources` if its agent supports orders. Commands and rows need level 3.
+A node has a row in `sources` once its agent has reported them.
 """
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from typing import Final
 
 import msgspec
 
@@ -116,8 +116,6 @@ def _delete_order(tx: Transaction, order: Order) -> None:
 class EndOrders(Command, tag="order-end", frozen=True, kw_only=True):
     """Delete the orders with these indexes, which the agent has executed. Returns True."""
 
-    level: ClassVar[int] = 3
-
     node: str
     indexes: tuple[Unsigned, ...]
 
@@ -132,8 +130,6 @@ class EndOrders(Command, tag="order-end", frozen=True, kw_only=True):
 
 class ReportSources(Command, tag="sources-tell", frozen=True, kw_only=True):
     """Store the sources of an agent's services. Returns False if its node is not in the catalog."""
-
-    level: ClassVar[int] = 3
 
     node: str
     services: dict[str, RegistrationSource]

@@ -136,16 +136,14 @@ def _without_other_services(self: Command, rights: Rights, value: Any) -> Any:
 class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
     """Create or replace an entry. Returns True, or False if `cas_index` is not its ModifyIndex.
 
-    `cas_index` 0 requires that the entry does not exist; None does not compare. With `must_fit` the
-    command is `Refused` if the entry contradicts others. Commands in old logs do not have this
-    field and keep their meaning.
+    `cas_index` 0 requires that the entry does not exist; None does not compare. The command is
+    `Refused` if the entry contradicts others.
     """
 
     kind: str
     name: str
     settings: dict[str, Any]
     cas_index: Unsigned | None = None
-    must_fit: bool = False
 
     visible = _without_other_services
 
@@ -159,7 +157,7 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
         current = 0 if existing is None else existing.modify_index
         if self.cas_index is not None and self.cas_index != current:
             return False
-        if self.must_fit and (error := _consistency_error(tx, self.kind, self.name, self.settings)):
+        if error := _consistency_error(tx, self.kind, self.name, self.settings):
             return Refused(error)
         entry = ConfigEntry(kind=self.kind, name=self.name, settings=self.settings)
         ENTRIES.put(tx, tx.with_indexes(entry, existing), self.kind, fold(self.name))
@@ -206,9 +204,7 @@ def new_entry(entry: ConfigEntry, cas_index: int | None) -> SetConfigEntry | Ref
     if error := config_entry_error(entry.kind, entry.name, entry.settings):
         return Refused(error)
     name = stored_name(entry.kind, entry.name)
-    return SetConfigEntry(
-        kind=entry.kind, name=name, settings=entry.settings, cas_index=cas_index, must_fit=True
-    )
+    return SetConfigEntry(kind=entry.kind, name=name, settings=entry.settings, cas_index=cas_index)
 
 
 def stored_name(kind: str, name: str) -> str:
@@ -219,28 +215,24 @@ def stored_name(kind: str, name: str) -> str:
 class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True):
     """Remove an entry. Returns True, also if it does not exist.
 
-    With `must_fit` the command is `Refused` if the other entries contradict each other without it.
+    The command is `Refused` if the other entries contradict each other without it.
     With a `cas_index` it returns False unless the entry exists and has this ModifyIndex.
     """
 
     kind: str
     name: str
     cas_index: Unsigned | None = None
-    must_fit: bool = False
 
     visible = _without_other_services
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         _validate_write(rights, reader, self.kind, self.name)
 
-    def has_later_fields(self) -> bool:
-        return self.cas_index is not None
-
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = ENTRIES.get(tx, self.kind, fold(self.name))
         if existing is None or self.cas_index not in (None, existing.modify_index):
             return self.cas_index is None
-        if self.must_fit and (error := _consistency_error(tx, self.kind, self.name, None)):
+        if error := _consistency_error(tx, self.kind, self.name, None):
             return Refused(error)
         ENTRIES.delete(tx, self.kind, fold(self.name))
         _mark_changed(tx, self.kind, self.name)

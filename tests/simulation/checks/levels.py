@@ -1,32 +1,24 @@
-"""A leader proposes nothing above the feature level of a server in its configuration.
-
-An old server that is added later still gets the earlier entries: the level never falls.
-"""
+"""A leader proposes nothing above the feature level of a server in its configuration."""
 
 from __future__ import annotations
 
-from registry.raft.membership import ConfigChange, Seal, find_server
-from registry.state.base import FEATURE_LEVEL, SEGMENTS_LEVEL
-from registry.state.level import RaiseLevel
+from registry.raft.membership import find_server
+from registry.state.level import needed_level
 from registry.state.machine import decode_command
 from registry.values.members import MemberStatus
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
+from simulation.world.substitutes import PRETENDED_LEVEL
 
 
 class Levels(Check):
     def submitted(self, leader: Agent, data: bytes) -> None:
         if old := self._old_peers(leader):
             command = decode_command(data)
-            level = command.to if isinstance(command, RaiseLevel) else command.level
-            self._validate(old, level, command)
-
-    def decided(self, leader: Agent, change: ConfigChange | Seal) -> None:
-        if isinstance(change, Seal):
-            self._validate(self._old_peers(leader), SEGMENTS_LEVEL, change)
+            self._validate(old, needed_level(command), command)
 
     def _old_peers(self, leader: Agent) -> list[Agent]:
-        old = (each for each in self.cluster.servers if each.feature_level < FEATURE_LEVEL)
+        old = (each for each in self.cluster.servers if each.feature_level < PRETENDED_LEVEL)
         configuration = leader.driver.configuration
         return [each for each in old if find_server(configuration, each.driver.server_id)]
 
@@ -46,6 +38,6 @@ class Levels(Check):
         for server in self.cluster.servers:
             for member in server.server.server_members():
                 is_live = member.name in names and member.status is MemberStatus.ALIVE
-                if is_live and member.feature_level < FEATURE_LEVEL:
+                if is_live and member.feature_level < PRETENDED_LEVEL:
                     return f"{server.name} does not know that {member.name} was upgraded"
         return ""

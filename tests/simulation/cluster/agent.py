@@ -28,7 +28,6 @@ from registry.raft.shell.driver import RaftDriver
 from registry.server.answers import remove_server
 from registry.server.autopilot import Removal
 from registry.server.server import Server
-from registry.state.base import FEATURE_LEVEL
 from registry.values.members import MemberStatus
 from simulation.cluster import plugin
 from simulation.cluster.consensus import core_state
@@ -36,6 +35,7 @@ from simulation.cluster.store import SimulatedStore, StoreDisk
 from simulation.world.files import ROOT
 from simulation.world.host import Host
 from simulation.world.process import Process
+from simulation.world.substitutes import PRETENDED_LEVEL
 
 if TYPE_CHECKING:
     from simulation.cluster.cluster import Cluster
@@ -72,7 +72,7 @@ class Agent(Host):
     backend: ClientBackend  # only of a client agent
     _driver_process: Process | None = None
     _has_node = False  # right after a start, `node` is still that of the earlier process
-    feature_level = FEATURE_LEVEL
+    feature_level = PRETENDED_LEVEL
 
     def __init__(self, cluster: Cluster, name: str, ip: str, keys: dict[str, Any]) -> None:
         rate = 1 + cluster.chance.uniform(-_DRIFT_MAX, _DRIFT_MAX)

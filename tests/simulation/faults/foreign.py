@@ -34,7 +34,6 @@ async def foreign_cluster(cluster: Cluster) -> None:
         return "" if await names(server, "/v1/catalog/nodes", "Node") else "f1 does not lead"
 
     async def id_error() -> str:
-        """After a rolling upgrade, the id comes with the next feature level."""
         reply = await cluster.http(own, "GET", "/v1/agent/self")
         has_id = reply.status == 200 and "cluster" in reply.json()["Member"]["Tags"]
         return "" if has_id else f"{own.name} has no cluster id"

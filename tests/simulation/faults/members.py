@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from registry.state.base import FEATURE_LEVEL
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.faults.processes import stop_and_start
+from simulation.world.substitutes import PRETENDED_LEVEL
 
 
 def name_the_others(cluster: Cluster, agent: Agent) -> None:
@@ -27,7 +27,7 @@ async def rolling_upgrade(cluster: Cluster, span_s: float) -> None:
     for server in cluster.chance.sample(old, len(old)):
         await asyncio.sleep(cluster.chance.uniform(0, span_s / len(old)))
         del server.keys["feature_level_max"]
-        while server.feature_level < FEATURE_LEVEL:
+        while server.feature_level < PRETENDED_LEVEL:
             await stop_and_start(cluster, server)
             await asyncio.sleep(0.5)
         cluster.note("upgraded", server.name)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from registry.state.base import FEATURE_LEVEL
 from simulation.cluster.cluster import Cluster
 from simulation.faults import links, processes
+from simulation.world.substitutes import PRETENDED_LEVEL
 
 
 async def plain_start(cluster: Cluster) -> None:
@@ -57,11 +57,9 @@ async def broken_start(cluster: Cluster) -> None:
 
 
 async def old_start(cluster: Cluster) -> None:
-    """The servers begin at lower feature levels, until `members.rolling_upgrade` lifts them."""
+    """Some servers begin at a lower feature level, until `members.rolling_upgrade` lifts them."""
     for server in cluster.servers:
-        # Old servers know no engine. Level 1 allows no rolling upgrade (operations.md).
-        if server.keys["log_engine"] == "raft":
-            server.keys["feature_level_max"] = cluster.chance.randrange(2, FEATURE_LEVEL)
+        server.keys["feature_level_max"] = cluster.chance.randint(1, PRETENDED_LEVEL)
     await plain_start(cluster)
 
 

@@ -22,11 +22,15 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from registry.state.level import FEATURE_LEVEL
 from simulation.world.files import FIRST_DESCRIPTOR, ROOT
 from simulation.world.host import Host
 from simulation.world.process import current_process, running
 from simulation.world.scheduler import Scheduler
 from simulation.world.sockets import Socket
+
+#: The feature level of simulated agents. With that of a next version, there is an upgrade.
+PRETENDED_LEVEL = FEATURE_LEVEL + 1
 
 _CLOCKS: dict[str, Callable[[Host], float]] = {
     "monotonic": Host.monotonic,
@@ -125,6 +129,7 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
     with ExitStack() as stack:
         stack.enter_context(patch("registry.raft.shell.group_commit.SyncThread", _SyncThread))
         stack.enter_context(patch("registry.tasks._imported", {}))  # a first import takes a job
+        stack.enter_context(patch("registry.state.level.FEATURE_LEVEL", PRETENDED_LEVEL))
         for owner, name, replacement in _replacements(scheduler):
             stack.enter_context(patch.object(owner, name, replacement))
         yield

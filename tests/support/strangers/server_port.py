@@ -35,9 +35,6 @@ GARBAGE = (b"", b"\xc1", b"\x90", b"\x80", b"\xff" * 64, b"\x91" * 5000, b"\xdd\
 INTEGERS = (0, 1, -1, 2**31, 2**32, 2**53 + 1, 2**63 - 1, -(2**63), 2**64 - 1)
 TEXTS = ("\x00", "\ufffe", "../../x", "a b\n=", "x" * 100_000)
 
-#: Commands that replace the whole state: a client that may send them is allowed to do that.
-NOT_SENT = ("restore-stage", "restore-finish")
-
 
 class Caller:
     """One connection to a server, after the handshake."""
@@ -204,11 +201,10 @@ def writes_extremes(target: Target) -> None:
     """Write every command with extreme values."""
     with suppress(*ENDED), Caller(target.any_server(), client()) as caller:
         for kind in COMMANDS:
-            if kind.__struct_config__.tag not in NOT_SENT:
-                for _ in range(6):
-                    caller.ask(
-                        calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind)))
-                    )
+            for _ in range(6):
+                caller.ask(
+                    calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind)))
+                )
         caller.answers(seconds=5)
 
 

@@ -1,21 +1,17 @@
-"""Records what a version stores and answers, as a text file in `tests/upgrades/testdata`.
+"""Records what this version stores and answers, as a text file in `tests/upgrades/testdata`.
 
-    PYTHONPATH=tests python -m support.upgrades.stored COMMIT [--migrated]
+    PYTHONPATH=tests python -m support.upgrades.stored
 
-With `--migrated`, the log moves to an engine and back, which gives store format 2.
-
-Bytes are escaped as in URLs. The store is kept as its pairs, not as the files of RocksDB. Only the
-rolling upgrade opens such files of another version.
+Bytes are escaped as in URLs. The store is kept as its pairs, not as the files of RocksDB.
 """
 
 from __future__ import annotations
 
-import argparse
 import base64
 import io
 import tarfile
 from collections.abc import Iterable
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -25,13 +21,14 @@ import msgspec
 
 from registry.client import Client
 from registry.private_files import make_private_directory, replace_private_file
+from registry.state.backup.dump import read_dump
+from registry.state.level import FEATURE_LEVEL, LEVEL_KEY
 from registry.storage.format import FORMAT_KEY
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
+from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.process import AgentProcess
 from support.packages import REPOSITORY
-from support.switched_engine import write_plugin
-from support.upgrades.releases import install_commit, level_of
 
 DIRECTORY = REPOSITORY / "tests/upgrades/testdata"
 
@@ -74,10 +71,21 @@ class StoredVersion(msgspec.Struct, frozen=True):
         return packed.getvalue()
 
 
-def config_for(level: int, directory: Path) -> dict[str, object]:
-    """Turn on access control and secret values if the level has them. Requests need no token."""
-    if level < 4:
-        return {}
+def recorded_in(directory: Path) -> dict[str, StoredVersion]:
+    return {
+        path.stem: msgspec.json.decode(path.read_bytes(), type=StoredVersion)
+        for path in sorted(directory.glob("*.json"))
+    }
+
+
+def server_in(root: Path, **config: object) -> AbstractContextManager[AgentThread]:
+    """A single server with the configuration of the recordings, on the directory `root/data`."""
+    config |= config_for(root)
+    return agent_thread(config=config, arguments=("-server", "-bootstrap"), data_dir=root / "data")
+
+
+def config_for(directory: Path) -> dict[str, object]:
+    """Turn on access control and secret values. Requests need no token."""
     replace_private_file(directory / "keys", base64.b64encode(bytes(range(32))))
     tokens = {"master": _MASTER, "default": _MASTER}
     return {
@@ -86,7 +94,7 @@ def config_for(level: int, directory: Path) -> dict[str, object]:
     }
 
 
-def fill(client: Client, level: int) -> dict[str, Any]:
+def fill(client: Client) -> dict[str, Any]:
     """Store one thing of each kind. Returns the answers that show them, by path."""
 
     def put(path: str, **body: object) -> Any:
@@ -111,12 +119,11 @@ def fill(client: Client, level: int) -> dict[str, Any]:
     put("agent/service/deregister/removed")
     paths = ["kv/app/?recurse", "health/service/db", "session/node/far", "query"]
     paths += ["config/service-defaults", "agent/services", "agent/checks"]
-    if level >= 4:
-        put("acl/policy", Name="reader", Rules='key "app/txn" { policy = "read" }')
-        put("acl/role", Name="readers", Policies=[{"Name": "reader"}])
-        put("acl/token", SecretID=_READER, Roles=[{"Name": "readers"}])
-        put("kv/app/password?secret", word="example")
-        paths += [f"acl/token/self?token={_READER}", f"kv/app/?keys&token={_READER}"]
+    put("acl/policy", Name="reader", Rules='key "app/txn" { policy = "read" }')
+    put("acl/role", Name="readers", Policies=[{"Name": "reader"}])
+    put("acl/token", SecretID=_READER, Roles=[{"Name": "readers"}])
+    put("kv/app/password?secret", word="example")
+    paths += [f"acl/token/self?token={_READER}", f"kv/app/?keys&token={_READER}"]
     answers = {path: client.get(f"/v1/{path}").json() for path in paths}
     assert all(answers.values()), answers
     return answers
@@ -143,24 +150,19 @@ def snapshot_of(client: Client) -> dict[str, str]:
         return _escaped((each.name, file.read()) for each in tar if (file := tar.extractfile(each)))
 
 
+def level_of_state(client: Client) -> int:
+    rows = dict(read_dump([unquote_to_bytes(snapshot_of(client)["state.bin"])]))
+    return int.from_bytes(rows.get(LEVEL_KEY, b"\1"))
+
+
 def _escaped(pairs: Iterable[tuple[str | bytes, bytes]]) -> dict[str, str]:
     safe = ' "/:,=[]{}'
     return {quote(key, safe): quote(value, safe) for key, value in pairs}
 
 
-def record(commit: str, root: Path, *, migrated: bool) -> StoredVersion:
-    site = install_commit(commit, root / "site")
-    level = level_of(site)
-    engine = [f"-plugin-dir={write_plugin(root)}"] if migrated else []
-    with AgentProcess(
-        root,
-        arguments=("-server", "-bootstrap", *engine),
-        config=config_for(level, root),
-        prefix=("env", f"PYTHONPATH={site}"),
-    ) as agent:
-        answers = fill(agent.client, level)
-        for target in ("switched", "raft") if migrated else ():
-            agent.run("operator", "migrate", f"-to={target}")
+def record(root: Path) -> StoredVersion:
+    with AgentProcess(root, arguments=("-server", "-bootstrap"), config=config_for(root)) as agent:
+        answers = fill(agent.client)
         snapshot = snapshot_of(agent.client)
         agent.stop()
     with closing(RocksStore.open(agent.data_dir / "store", read_only=True)) as store:
@@ -171,18 +173,15 @@ def record(commit: str, root: Path, *, migrated: bool) -> StoredVersion:
         for path in sorted(agent.data_dir.rglob("*"))
         if path.is_file() and path.parent.name != "store" and path.suffix != ".info"
     )
-    command = f"python -m support.upgrades.stored {commit}{' --migrated' * migrated}"
-    return StoredVersion(command, level, files, pairs, snapshot, answers)
+    return StoredVersion(
+        "python -m support.upgrades.stored", FEATURE_LEVEL, files, pairs, snapshot, answers
+    )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit")
-    parser.add_argument("--migrated", action="store_true")
-    options = parser.parse_args()
     with TemporaryDirectory() as root:
-        stored = record(options.commit, Path(root), migrated=options.migrated)
-    path = DIRECTORY / f"level-{stored.level}-format-{stored.store_format}-{options.commit}.json"
+        stored = record(Path(root))
+    path = DIRECTORY / f"level-{stored.level}-format-{stored.store_format}.json"
     path.write_bytes(msgspec.json.format(msgspec.json.encode(stored), indent=1) + b"\n")
     print(path)
 

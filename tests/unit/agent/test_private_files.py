@@ -23,9 +23,8 @@ def others_reach(path: Path, root: Path) -> bool:
 def test_only_the_owner_can_read_the_files_of_an_agent(
     registry_agent: StartAgent, tmp_path: Path
 ) -> None:
-    for name in ("checks", "services", "raft", "store"):
+    for name in ("raft", "store"):
         (tmp_path / name).mkdir()
-    (tmp_path / "checks" / "old").write_text(SECRET)  # as earlier versions left it
     tmp_path.chmod(0o755)
     agent = registry_agent(arguments=("-server", "-bootstrap"), data_dir=tmp_path)
     wait_until(lambda: bool(agent.client.get("/v1/status/leader").json()), "a leader")
@@ -38,7 +37,7 @@ def test_only_the_owner_can_read_the_files_of_an_agent(
     )
     files = [path.relative_to(tmp_path) for path in tmp_path.rglob("*") if path.is_file()]
     secret = {path.parts[0] for path in files if SECRET.encode() in (tmp_path / path).read_bytes()}
-    assert secret >= {"checks", "registrations", "store"}
+    assert secret >= {"registrations", "store"}
     readable = {path.parts[0] for path in files if others_reach(tmp_path / path, tmp_path)}
     assert not readable
     assert (tmp_path / "registrations").stat().st_mode & 0o777 == 0o600

@@ -9,7 +9,6 @@ from typing import Any
 from registry.http.server import HttpServer
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
-from registry.state.level import RaiseLevel
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
@@ -19,7 +18,6 @@ from support.servers import until
 async def test_times_show_when_a_key_was_changed(serve: Any) -> None:
     backend = InstantBackend()
     server: HttpServer = await serve(backend=backend)
-    await backend.write(RaiseLevel(to=3))
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         await client.put("/v1/kv/a", content="1")
         ((index, ms),) = (await client.get("/v1/internal/ui/times")).json()

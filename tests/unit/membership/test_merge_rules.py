@@ -129,3 +129,16 @@ def test_wan_rules() -> None:
 def test_open_rules() -> None:
     settings = PoolSettings(name="a", tags={}, bind=("", 0), compile_pattern=compile_pattern)
     assert settings.merge_error([member("x", {})]) is None
+
+
+@pytest.mark.parametrize(
+    "tags",
+    [
+        pytest.param(SERVER.to_tags() | {"ft_commands": "2"}, id="server"),
+        pytest.param(CLIENT.to_tags() | {"build": "1.8.4:registry-0.2.0"}, id="client"),
+    ],
+)
+def test_an_agent_of_0_x_is_refused(tags: dict[str, str]) -> None:
+    for rules in (RULES, wan_merge_error):
+        assert "'old' runs an earlier 0.x version" in (rules([member("old", tags)]) or "")
+    assert RULES([member("new", tags, ft_level="1")]) is None

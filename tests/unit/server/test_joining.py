@@ -23,11 +23,10 @@ from registry.server.autopilot import DEFAULT_SETTINGS
 from registry.server.rpc import calls
 from registry.server.rpc.network import ServerNetwork
 from registry.server.server import Server
-from registry.state.base import FEATURE_LEVEL, ReadOptions
+from registry.state.base import ReadOptions
 from registry.state.catalog.queries import ListNodes
 from registry.state.kv import KvGet, KvSet
 from registry.state.level import RaiseLevel
-from registry.storage.format import FORMAT_KEY
 from registry.storage.memory import MemoryStore
 from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
@@ -80,6 +79,7 @@ class Machine:
         **tags: str,
     ) -> None:
         self.name, self.id, self.address = name, node_id or server_id(name), f"127.0.0.1:{port}"
+        tags = {"ft_level": "2"} | tags  # a pretended next level, to which tests raise the state
         tags |= {"id": self.id} | ({"expect": str(expect)} if expect else {})
         self.member = server_member(name, address="127.0.0.1", port=port, tags=tags)
         self.store = store or MemoryStore()
@@ -182,31 +182,31 @@ async def test_three_servers_create_a_cluster_and_register(cluster: Cluster) -> 
 async def test_a_new_server_joins_catches_up_and_becomes_a_voter(cluster: Cluster) -> None:
     leader = await cluster.leader()
     await leader.server.write(KvSet(key=b"k", value=b"v"))
-    await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
     late = cluster.start("d")
     await until(lambda: leader.roles().get(late.id) is VotingRole.VOTER, "the vote of d")
     result = await late.server.read(KvGet(key=b"k"), ReadOptions())
     assert result.value is not None
     assert result.value.value == b"v"
-    assert not any(each.store.get(FORMAT_KEY) for each in cluster.machines.values())
 
 
 async def test_a_server_below_the_level_of_the_state_joins_after_its_upgrade(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await cluster.leader()
-    await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
-    old = cluster.start("old", ft_commands="3")
-    await until(lambda: f"server=old feature_level=3 needed={FEATURE_LEVEL}" in caplog.text)
+    await leader.server.propose(RaiseLevel(to=2))
+    old = cluster.start("old", ft_level="1")
+    await until(lambda: "server=old feature_level=1 needed=2" in caplog.text)
+    cluster.pool.tell(old.member)
     assert old.id not in leader.roles()
     await cluster.kill(old.name)
     cluster.start_again(old)
     await until(lambda: leader.roles().get(old.id) is VotingRole.VOTER)
+    assert caplog.text.count("kept out until it is upgraded") == 1
 
 
 @pytest.mark.parametrize("returns_to_raft", [False, True])
-async def test_only_new_versions_join_a_cluster_that_has_used_an_engine(
-    returns_to_raft: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_a_new_server_joins_a_cluster_that_has_used_an_engine(
+    returns_to_raft: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(autopilot, "HEALTH_INTERVAL_S", 0.05)
     monkeypatch.setattr(autopilot, "ACT_INTERVAL_S", 0.1)
@@ -218,15 +218,9 @@ async def test_only_new_versions_join_a_cluster_that_has_used_an_engine(
         assert leader.driver.configuration.segment.engine == "one"
         if returns_to_raft:
             await leader.driver.change_configuration(await leader.driver.prepare_seal(""))
-        old = cluster.start("old", ft_commands="4")
-        await until(lambda: "kept out until it is upgraded" in caplog.text)
-        cluster.pool.tell(old.member)
         new = cluster.start("new")
         await until(lambda: new.roles().get(new.id) is VotingRole.VOTER)
         assert KvGet(key=b"k").run(new.store)[1] is not None
-        assert leader.store.get(FORMAT_KEY) == new.store.get(FORMAT_KEY) == b"2"
-        assert old.id not in leader.roles()
-        assert caplog.text.count("kept out until it is upgraded") == 1
 
 
 async def test_a_configured_id_is_reused_only_after_its_old_entry_is_removed(
@@ -332,12 +326,12 @@ async def test_a_dead_leader_is_replaced_and_removed(cluster: Cluster) -> None:
 
 async def test_a_dead_voter_that_gossip_has_forgotten_blocks_no_command(cluster: Cluster) -> None:
     leader = await cluster.leader()
-    await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL))
+    await leader.server.propose(RaiseLevel(to=2))
     dead = next(each for each in cluster.machines.values() if each is not leader)
     await cluster.kill(dead.name)
     del cluster.pool.by_name[dead.name]  # as after a restart of the others
     cluster.pool.tell(leader.member)
-    assert await leader.server.propose(RaiseLevel(to=FEATURE_LEVEL)) is True
+    assert await leader.server.propose(RaiseLevel(to=2)) is True
 
 
 async def test_servers_with_expect_0_wait() -> None:

@@ -11,7 +11,6 @@ from registry.state.backup.restore import StagePiece
 from registry.state.base import WriteOrigin
 from registry.state.kv import KvSet
 from registry.state.txn import KvOperation, Txn
-from registry.testing.in_process import agent_in_process
 from registry.values.value_room import LARGEST
 from support.servers import cluster_of
 
@@ -45,12 +44,3 @@ async def test_a_transaction_cannot_multiply_a_value_without_end() -> None:
         outcome = await server.write(Txn(operations=gets))
     what = "the values exceed 144 MiB; get fewer keys at a time"
     assert outcome.errors == (txn.TxnError(48, what),)
-
-
-async def test_an_older_server_prevents_large_entries() -> None:
-    config = {"limits": {"kv_max_value_size": len(LARGE)}, "feature_level_max": 6}
-    async with agent_in_process(config=config) as agent:
-        assert (await agent.http.put("/v1/kv/a", content=bytes(1 << 20))).json() is True
-        response = await agent.http.put("/v1/kv/a", content=LARGE)
-    assert response.is_error
-    assert "level 7" in response.text

@@ -17,25 +17,20 @@ from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
 from registry.server.rpc.calls import AutopilotCall, DumpCall, FactsCall, PeersCall
 from registry.server.server import Server
-from registry.state.base import Command, ReadOptions
+from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
-from registry.state.level import RaiseLevel, has_level
+from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import encode_command
-from registry.state.mesh.entries import DeleteConfigEntry
 from registry.state.operator import SetAutopilot
-from registry.state.prepared import CreateQuery, UpdateQuery
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
-from registry.state.txn import KvOperation, ServiceOperation, Txn
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
-from registry.values.catalog import Check, CheckSpec, Locality, Service
 from registry.values.members import MemberStatus
-from registry.values.prepared_query import Failover, FailoverTarget, PreparedQuery, ServiceQuery
 from support.hosts import attach, server_without_agent, settings_of
 from support.pool import FakePool, client_member, server_id, server_member
 from support.servers import until
@@ -116,7 +111,7 @@ async def test_the_next_leader_continues_to_release_locks() -> None:
         return len(KvKeys().run(store)[1])
 
     async with running(make_server(store)) as server:
-        await until(lambda: status(server, "a") == "passing" and has_level(store, 2))
+        await until(lambda: status(server, "a") == "passing")
         session = await server.write(SessionCreate(node="a", behavior="delete"))
         locks = (KvLock(key=b"%d" % at, session=session.id) for at in range(1000))
         assert all(await asyncio.gather(*map(server.write, locks)))
@@ -295,42 +290,18 @@ async def test_a_leader_notices_that_a_server_was_downgraded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with one_server() as server:
-        pool = FakePool(server_member("a"))
+        pool = FakePool(server_member("a", ft_level="2"))
         attach(server, pool)
         monkeypatch.setattr(KvSet, "level", 2)
         assert await server.write(KvSet(key=b"k"))
-        server.member_changed(pool.put(server_member("a", ft_commands="1")))
+        server.member_changed(pool.put(server_member("a", ft_level="1")))
         with pytest.raises(ServerTooOld):
             await server.write(KvSet(key=b"k"))
-
-
-_TARGETS = PreparedQuery(service=ServiceQuery(failover=Failover(targets=(FailoverTarget(),))))
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        Register(node="n", locality=Locality(zone="z")),
-        Register(node="n", service=Service(locality=Locality(zone="z"))),
-        Register(node="n", checks=(Check(definition=CheckSpec(h2ping="a:1")),)),
-        Txn(operations=(ServiceOperation(verb="set", node="n", service=Service(socket_path="/")),)),
-        Txn(operations=(KvOperation(verb="set", key=b"k"),) * 65),
-        CreateQuery(query=_TARGETS),
-        UpdateQuery(query=_TARGETS),
-        DeleteConfigEntry(kind="service-defaults", name="a", cas_index=1),
-    ],
-)
-async def test_a_leader_refuses_fields_that_other_servers_would_drop(command: Command) -> None:
-    async with one_server() as server:
-        attach(server, FakePool(server_member("a", ft_commands="6")))
-        with pytest.raises(ServerTooOld):
-            await server.write(command)
-        assert await server.write(Register(node="n", address="10.0.0.1")) is True
 
 
 async def test_the_level_of_the_state_stays_below_that_of_an_old_server() -> None:
     """The level changes what commands do, so the old server would reach another state."""
     async with one_server() as server:
-        attach(server, FakePool(server_member("a", ft_commands="2")))
+        attach(server, FakePool(server_member("a", ft_level="1")))
         with pytest.raises(ServerTooOld):
-            await server.write(RaiseLevel(to=3))
+            await server.write(RaiseLevel(to=2))

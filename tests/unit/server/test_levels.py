@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
@@ -50,7 +51,7 @@ def test_the_error_names_the_server_that_is_too_old(members: list[Member], name:
         validate_level(2, SERVERS, servers_of(members, "dc1"))
 
 
-def test_the_first_level_has_no_tag() -> None:
-    """All versions have the same tags until a higher level is needed."""
-    assert "ft_commands" not in member("a", 1).tags
-    assert member("a", 2).tags["ft_commands"] == "2"
+def test_a_level_of_0_x_is_not_mistaken_for_a_new_one() -> None:
+    old = member("a", 0)
+    (server,) = servers_of([replace(old, tags={**old.tags, "ft_commands": "7"})], "dc1")
+    assert server.feature_level == 0

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 
-import msgspec
 import pytest
 
 from registry.acl.rights import NO_RIGHTS
@@ -38,11 +36,13 @@ async def test_there_and_back_through_a_follower(cluster: LocalCluster) -> None:
 
 async def test_a_refusal_names_each_server_and_its_reason(cluster: LocalCluster) -> None:
     leader = await cluster.leader()
-    odd, old = (each for each in cluster.alive if each is not leader)
+    odd, deaf = (each for each in cluster.alive if each is not leader)
     odd.engines = {**cluster.engines, "one": MemoryEngine()}
-    with patch.dict(old.network.rpc.handlers) as handlers:
+    with patch.dict(deaf.network.rpc.handlers) as handlers:
         del handlers[SealCall.method]
-        with pytest.raises(Rejected, match=f"{odd.id}: it has no log .*{old.id}: .* upgrade it"):
+        with pytest.raises(
+            Rejected, match=f"{odd.id}: it has no log .*{deaf.id}: .*{SealCall.method}"
+        ):
             await odd.server.ask(MigrateCall(to="one"))
     with pytest.raises(Rejected, match=f"cannot migrate to three: server {leader.name}: "):
         await odd.server.ask(MigrateCall(to="three"))
@@ -66,15 +66,6 @@ async def test_all_servers_must_keep_up(
     ):
         await leader.server.ask(MigrateCall(hop=1, to="one"))
     assert not cluster.engines["one"].logs
-
-
-async def test_an_old_server_refuses_even_if_gossip_lacks_its_level(cluster: LocalCluster) -> None:
-    old = (await cluster.follower()).server
-    facts = replace(old.settings.facts, feature_level=4)
-    old.settings = msgspec.structs.replace(old.settings, facts=facts)
-    with pytest.raises(Rejected, match="feature level 4 has no log engines"):
-        await old.ask(MigrateCall(to="one"))
-    assert await engines_of(cluster) == {"raft"}
 
 
 async def test_one_migration_at_a_time(cluster: LocalCluster) -> None:

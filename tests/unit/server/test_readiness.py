@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from unittest.mock import AsyncMock, patch
-
 import pytest
 
-from registry.errors import EngineUnavailable, NotFound
+from registry.errors import EngineUnavailable
 from registry.raft.shell.reports import LogStatus
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
 from registry.server.readiness import ask_voters, judge, own_readiness
@@ -91,11 +89,3 @@ async def test_a_server_reports_why_it_is_not_ready() -> None:
         assert "another server" in await problem("another-id")
         only.driver.engine_health.failed(EngineUnavailable("etcd", "refused"))
         assert await problem() == "cannot use the log engine"
-
-
-async def test_a_server_of_an_earlier_version_counts_if_it_answers() -> None:
-    async with cluster_of(3) as cluster:
-        leader, old = await cluster.leader(), await cluster.follower()
-        unknown = {ReadinessCall.method: AsyncMock(side_effect=NotFound("unknown RPC method"))}
-        with patch.dict(old.network.rpc.handlers, unknown):
-            assert (await ask_voters(leader.server))[old.id] == Readiness()

@@ -31,7 +31,6 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_node, get_service
-from registry.state.level import RaiseLevel
 from registry.state.sessions import SessionCreate, SessionList
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check
@@ -135,7 +134,6 @@ async def test_a_node_stays_failed_until_its_checks_are_current(cluster: Cluster
 @pytest.mark.parametrize("cause", ["left", "reaped", "renamed"])
 async def test_a_session_with_only_a_ttl_outlives_its_member(cluster: Cluster, cause: str) -> None:
     reconciler, member = cluster.reconciler(FakePool()), client_member("c")
-    await cluster.propose(RaiseLevel(to=6))
     await reconciler.handle(member)
     for session in (
         SessionCreate(name="ttl", node="c", ttl_ns=10**11),

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 import io
 import time
-from typing import Any
 
 import pytest
 
-from registry.errors import ServerTooOld
 from registry.server import restores
-from registry.state.backup.old_commands import StageRestore
 from registry.state.backup.restore import StagePiece, SwitchState, restore_progress
-from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
+from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import NodeChecks
 from registry.state.kv import ENTRIES, KvCas, KvGet, KvSet
@@ -122,18 +119,11 @@ async def test_all_servers_refuse_a_committed_switch_to_invalid_data() -> None:
         assert len(cluster.alive) == 3
 
 
-@pytest.mark.parametrize(
-    ("command", "kind"),
-    [
-        pytest.param(SwitchState(digest=b"none"), "conflict", id="nothing-staged"),
-        pytest.param(StageRestore(number=0, pairs=b""), "bad-request", id="of-an-older-version"),
-    ],
-)
-async def test_restore_commands_that_the_leader_refuses(command: Any, kind: str) -> None:
+async def test_a_switch_without_a_staged_state_is_refused() -> None:
     async with cluster_of(1) as cluster, asyncio.timeout(30):
-        result = await (await cluster.leader()).server.write(command)
+        result = await (await cluster.leader()).server.write(SwitchState(digest=b"none"))
         assert isinstance(result, Refused)
-        assert result.kind == kind
+        assert result.kind == "conflict"
 
 
 async def test_the_pieces_of_an_abandoned_restore_are_dropped(
@@ -145,25 +135,6 @@ async def test_the_pieces_of_an_abandoned_restore_are_dropped(
         await leader.server.write(StagePiece(number=0, data=b"first"))
         assert restore_progress(leader.store) is not None
         await until(lambda: restore_progress(leader.store) is None, "the pieces are gone")
-
-
-async def test_an_abandoned_restore_waits_for_a_server_of_unknown_version(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """An error would restart all duties of the leader, also the one that removes that server."""
-    monkeypatch.setattr(restores, "ABANDONED_S", 0)
-    replica, refusals = backup(), [ServerTooOld("wiped", 2)]
-    replica.apply(StagePiece(number=0, data=b"first"))
-
-    async def propose(command: Command) -> None:
-        if refusals:
-            raise refusals.pop()
-        replica.apply(command)
-
-    async with asyncio.TaskGroup() as group:
-        dropping = group.create_task(restores.drop_abandoned(replica.machine, propose))
-        await until(lambda: restore_progress(replica.machine.reader) is None)
-        dropping.cancel()
 
 
 async def test_all_servers_have_the_same_state_after_a_restore_and_more_writes() -> None:

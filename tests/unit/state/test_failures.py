@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import struct
 from collections.abc import Callable
 from typing import Any
@@ -12,9 +11,10 @@ import pytest
 
 from registry.errors import CannotApply, StorageError
 from registry.raft.messages import Entry, EntryKind
-from registry.state.base import FEATURE_LEVEL, Command, Refused, Transaction
+from registry.state.base import Command, Refused, Transaction
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
+from registry.state.level import FEATURE_LEVEL
 from registry.state.machine import COMMANDS, SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from support.state import checksum
@@ -22,11 +22,18 @@ from support.state import checksum
 #: The tags of level 1. A new command needs a higher level; otherwise servers of older versions
 #: would have to stop when they receive it.
 FIRST_TAGS = {
-    "catalog-deregister", "catalog-register", "config-delete", "config-set", "coordinate-update",
-    "kv-cas", "kv-delete", "kv-delete-cas", "kv-delete-tree", "kv-lock", "kv-reap", "kv-set",
-    "kv-unlock", "operator-autopilot", "query-create", "query-delete", "query-update",
-    "restore-finish", "restore-stage", "session-create", "session-destroy", "session-renew",
-    "sink-advance", "txn",
+    "acl-binding-delete", "acl-binding-set", "acl-bootstrap", "acl-legacy-destroy",
+    "acl-legacy-set", "acl-login", "acl-logout", "acl-method-delete", "acl-method-set",
+    "acl-method-shrink", "acl-policy-delete", "acl-policy-set", "acl-replicas-drop",
+    "acl-replicas-store", "acl-role-delete", "acl-role-set", "acl-set-up", "acl-token-clone",
+    "acl-token-create", "acl-token-delete", "acl-token-reap", "acl-token-update",
+    "authority-create", "catalog-deregister", "catalog-deregister-member", "catalog-register",
+    "cluster-create", "cluster-trust-primary", "config-delete", "config-set", "coordinate-update",
+    "kv-cas", "kv-delete", "kv-delete-cas", "kv-delete-tree", "kv-lock", "kv-reap", "kv-release",
+    "kv-set", "kv-unlock", "operator-autopilot", "order-end", "order-give", "query-create",
+    "query-delete", "query-update", "rechecked", "restore-drop", "restore-piece", "restore-switch",
+    "session-create", "session-destroy", "session-renew", "sink-advance", "sources-tell",
+    "state-level", "txn",
 }  # fmt: skip
 
 
@@ -54,18 +61,8 @@ class Machine(StateMachine):
         return [key for key, _ in KvList().run(self.reader)[1]]
 
 
-NONSENSE = b"no list of rows"
-
 FAILING = [
-    pytest.param((command_of("restore-stage", number=-1, pairs=b""),), struct.error, id="number"),
-    pytest.param(
-        (
-            command_of("restore-stage", number=0, pairs=NONSENSE),
-            command_of("restore-finish", count=1, sha256=hashlib.sha256(NONSENSE).hexdigest()),
-        ),
-        msgspec.DecodeError,
-        id="rows",
-    ),
+    pytest.param((command_of("kv-delete", key=b"a", now_ms=-(10**12)),), struct.error, id="time"),
     pytest.param((command_of("kv-set", key=5),), msgspec.ValidationError, id="type"),
     pytest.param((command_of("kv-set"),), msgspec.ValidationError, id="missing field"),
     pytest.param(

@@ -218,12 +218,12 @@ class TestIndexOfAListing:
         put(replica, b"u")
         assert replica.index_of(query) == 6
 
-    def test_is_the_index_of_the_table_without_entries_and_tombstones(
+    def test_ignores_other_keys_without_entries_and_tombstones(
         self, replica: Replica, query: Query
     ) -> None:
         assert replica.index_of(query) == 0
         put(replica, b"u", b"w")
-        assert replica.index_of(query) == 2
+        assert replica.index_of(query) == 0
 
     def test_falls_when_tombstones_are_removed(self, replica: Replica, query: Query) -> None:
         put(replica, b"t/a", b"t/b")
@@ -240,10 +240,10 @@ def test_the_index_of_all_keys_is_the_index_of_the_table(replica: Replica) -> No
     assert replica.index_of(KvKeys()) == 3
 
 
-def test_the_index_of_a_missing_key_is_the_index_of_the_table(replica: Replica) -> None:
+def test_the_index_of_a_missing_key_is_that_of_its_deletion(replica: Replica) -> None:
     assert replica.index_of(KvGet(key=b"none")) == 0
     put(replica, b"a")
-    assert replica.index_of(KvGet(key=b"none")) == 1
+    assert replica.index_of(KvGet(key=b"none")) == 0
     replica.apply(KvDelete(key=b"a"))
     assert replica.index_of(KvGet(key=b"a")) == 2
 
@@ -293,7 +293,7 @@ def test_no_rows_of_deleted_keys_are_left_after_reaping(replica: Replica) -> Non
     replica.apply(KvDelete(key=b"c"))
     replica.now_ms += TOMBSTONE_TTL_MS
     replica.apply(KvReap())
-    left = [key for key, _ in replica.machine.reader.scan(b"skv") if b"\x00\x00" in key]
+    left = [key for key, _ in replica.machine.reader.scan(b"skv", b"skw") if b"\x00\x00" in key]
     assert left == []
 
 

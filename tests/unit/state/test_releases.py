@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -23,7 +24,6 @@ from registry.state.kv import (
     KvSet,
     is_release_due,
 )
-from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.machine import encode_command
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionRenew
@@ -42,7 +42,6 @@ KEYS = (b"a", b"a/1", b"a/2", b"b")
 def holding(count: int, *, store: MemoryStore | None = None, **more: Any) -> tuple[Replica, str]:
     """A replica with a session that holds `count` locks: k/0000, k/0001, and so on."""
     replica = Replica(store)
-    replica.apply(RaiseLevel(to=2))
     replica.apply(Register(node="n", address="10.0.0.1"))
     session = replica.apply(SessionCreate(node="n", **more)).id
     replica.apply_all([KvLock(key=b"k/%04d" % at, session=session) for at in range(count)])
@@ -161,22 +160,21 @@ def without_indexes(value: Any) -> Any:
 def test_results_are_the_same_while_locks_are_being_released(
     tree_keys_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kv, "RELEASED_MAX", 1)
+    def result_of(replica: Replica, command: Command, released_max: int) -> Any:
+        with patch.object(kv, "RELEASED_MAX", released_max):
+            return without_indexes(applied(replica, command))
+
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", tree_keys_max)
     monkeypatch.setattr(kv, "_SKIP_AFTER", 1)
     times_due = 0
     for number in range(HISTORIES):
         whole, pieces = Replica(), Replica()
-        pieces.apply(RaiseLevel(to=2))
-        whole.apply(KvDelete(key=b"none"))
         history = Histories(random.Random(f"{SEED} {number}"))
         for replica in (whole, pieces):
             replica.apply(Register(node="n", address="10.0.0.1"))
         for _ in range(COMMANDS_EACH):
             command = history.draw()
-            expected, found = (
-                without_indexes(applied(replica, command)) for replica in (whole, pieces)
-            )
+            expected, found = result_of(whole, command, 1000), result_of(pieces, command, 1)
             times_due += is_release_due(pieces.machine.reader)
             if not isinstance(command, KvRelease):
                 where = f"REGISTRY_RELEASES_SEED={SEED}, history {number}: {command}"
@@ -205,14 +203,3 @@ def test_deleting_a_tree_does_not_read_all_locks() -> None:
     replica.apply(KvDeleteTree(prefix=b"t/"))
     assert store.read < kv.TREE_KEYS_MAX + 50
     assert len(kv.held_keys(store, session)) == 2000
-
-
-def test_at_level_1_a_node_is_deleted_with_several_sessions_of_many_locks() -> None:
-    old = Replica()
-    old.apply(Register(node="n", address="10.0.0.1"))
-    for name in (b"a", b"b"):
-        session = old.apply(SessionCreate(node="n")).id
-        keys = (b"%s%d" % (name, number) for number in range(kv.RELEASED_MAX + 2))
-        old.apply_all([KvLock(key=key, session=session) for key in keys])
-    assert old.apply(Deregister(node="n")) is True
-    assert list(kv.all_locks(old.machine.reader)) == []

@@ -210,7 +210,7 @@ def test_a_session_without_checks_ends_only_with_its_node(replica: Replica) -> N
 
 
 def test_an_ended_session_leaves_no_rows(replica: Replica) -> None:
-    before = replica.machine.reader.scan(b"ssession")
+    before = replica.machine.reader.scan(b"ssession", b"ssessioo")
     assert list(before) == []
     session = create(replica, node_checks=("c",), ttl="10s", ttl_ns=10 * SECOND)
     replica.apply(SessionRenew(id=session.id))

@@ -10,7 +10,6 @@ import msgspec
 
 from registry.raft.messages import Entry, EntryKind
 from registry.state.kv import KvSet
-from registry.state.level import RaiseLevel
 from registry.state.times import GAP_MS, THINNED_EVERY, ChangeTimes
 from support.state import START_MS, Replica
 
@@ -18,14 +17,8 @@ MINUTE = 60_000
 DAY = 24 * 60 * MINUTE
 
 
-def replica_with_times() -> Replica:
-    replica = Replica()
-    replica.apply(RaiseLevel(to=3))
-    return replica
-
-
 def test_the_error_of_a_time_is_limited_and_the_table_is_small() -> None:
-    replica, made = replica_with_times(), dict[int, int]()
+    replica, made = Replica(), dict[int, int]()
     chance = random.Random(7)
     for step in (2 * DAY, MINUTE, 1000):  # rarely at first, then often
         for _ in range(3000):
@@ -41,14 +34,9 @@ def test_the_error_of_a_time_is_limited_and_the_table_is_small() -> None:
         assert 0 <= ms - recorded <= GAP_MS + age / 50, (index, age)
 
 
-def test_no_times_are_recorded_below_level_3() -> None:
-    replica = Replica()
-    replica.apply(KvSet(key=b"a"))
-    assert replica.ask(ChangeTimes()) == []
-
-
 def test_times_are_recorded_after_a_clock_was_set_back() -> None:
-    replica = replica_with_times()
+    replica = Replica()
+    replica.apply(KvSet(key=b"first"))
     replica.now_ms += 100 * DAY
     replica.apply(KvSet(key=b"a"))
     replica.now_ms -= 100 * DAY
@@ -57,7 +45,7 @@ def test_times_are_recorded_after_a_clock_was_set_back() -> None:
 
 
 def test_a_backup_contains_the_times() -> None:
-    replica, other = replica_with_times(), replica_with_times()
+    replica, other = Replica(), Replica()
     replica.now_ms += DAY
     replica.apply(KvSet(key=b"a"))
     before = replica.ask(ChangeTimes())
@@ -71,7 +59,7 @@ def test_a_backup_contains_the_times() -> None:
 
 def test_the_times_do_not_depend_on_the_batches() -> None:
     commands = [KvSet(key=b"%d" % number) for number in range(3 * THINNED_EVERY)]
-    one, all_at_once = replica_with_times(), replica_with_times()
+    one, all_at_once = Replica(), Replica()
     for command in commands:
         one.now_ms += MINUTE
         one.apply(command)
@@ -81,13 +69,12 @@ def test_the_times_do_not_depend_on_the_batches() -> None:
 
 def test_an_entry_with_a_time_before_1970_does_not_stop_the_server() -> None:
     replica = Replica()
-    replica.apply(RaiseLevel(to=3))
     data = msgspec.msgpack.encode(KvSet(key=b"a", now_ms=-1))
-    assert replica.machine.apply([Entry(2, 1, EntryKind.COMMAND, data)]) == [True]
+    assert replica.machine.apply([Entry(1, 1, EntryKind.COMMAND, data)]) == [True]
 
 
 def test_a_restore_replaces_the_last_recorded_time() -> None:
-    old, replica = replica_with_times(), replica_with_times()
+    old, replica = Replica(), Replica()
     replica.now_ms += DAY
     replica.apply(KvSet(key=b"a"))
     replica.restore(old.dump())

@@ -8,7 +8,6 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.key_listings import KvKeys
 from registry.state.kv import TREE_KEYS_MAX, KvEntry, KvGet, KvSet
-from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionInfo
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
@@ -110,8 +109,6 @@ def test_a_transaction_that_writes_cannot_read_a_large_tree(
 ) -> None:
     replica.apply_all([KvSet(key=b"t/%d" % at, value=value) for at in range(count)])
     operations = [kv("set", b"a"), *[kv("get-tree", b"t/")] * trees]
-    assert len(run(replica, *operations).results) == 1 + count * trees  # not limited in old logs
-    replica.apply(RaiseLevel(to=2))
     outcome = run(replica, kv("set", b"b"), *operations[1:])
     assert [error.op_index for error in outcome.errors] == [trees]
     assert 'tree "t/" is too large for a transaction that writes' in outcome.errors[0].what

@@ -49,7 +49,6 @@ from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.key_listings import KvCount, KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
-from registry.state.level import SUBJECTS_LEVEL, RaiseLevel
 from registry.state.locks import HeldLocks, LockWaits
 from registry.state.machine import COMMANDS, QUERIES, StateMachine, encode_command
 from registry.state.mesh.entries import (
@@ -273,12 +272,10 @@ def history(number: int) -> list[Command]:
 def test_readers_are_woken_when_their_answer_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # After `RaiseLevel`, a session that ends releases its locks one by one.
+    # A session that ends releases its locks one by one.
     monkeypatch.setattr(kv, "RELEASED_MAX", 1)
     for number in range(HISTORIES):
         commands = history(number)
-        if number % 2:
-            commands[0] = RaiseLevel(to=SUBJECTS_LEVEL)
         if not any(errors_after(commands)):
             continue
         commands = shortest(commands)
@@ -291,8 +288,7 @@ def test_readers_are_woken_when_their_answer_changes(
 
 
 def test_readers_of_access_control_are_woken() -> None:
-    commands = [*ACL_HISTORY[:50], RaiseLevel(to=SUBJECTS_LEVEL), *ACL_HISTORY[50:]]
-    assert not list(errors_after(commands, ACL_QUERIES)), f"REGISTRY_WATCHERS_SEED={SEED}"
+    assert not list(errors_after(ACL_HISTORY, ACL_QUERIES)), f"REGISTRY_WATCHERS_SEED={SEED}"
 
 
 def test_every_query_is_tested() -> None:

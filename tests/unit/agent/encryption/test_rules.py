@@ -141,7 +141,7 @@ async def test_agents_one_step_of_a_migration_apart_reach_each_other(
         [{}, files, files | VERIFY],
         [ENCRYPT, ENCRYPT | files, ENCRYPT | files | VERIFY],
         [{}, sending | {"encrypt_verify_outgoing": False}, sending, ENCRYPT],
-        [{}, ENCRYPT | {"encrypt_verify_rpc": False}, ENCRYPT],  # an upgrade from version 0.2
+        [{}, ENCRYPT | {"encrypt_verify_rpc": False}, ENCRYPT],
     ]
     for steps in migrations:
         for before, after in itertools.pairwise(steps):

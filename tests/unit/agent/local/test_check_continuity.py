@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import random
-import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -201,18 +199,6 @@ async def test_damaged_states_are_skipped(host: Host, tmp_path: Path) -> None:
         path.write_bytes(path.read_bytes().replace(b"warning", b"passing") + b"\xff{")
         await host.start()
         assert host.state[0] == "critical"
-
-
-async def test_a_report_that_an_earlier_version_stored_counts(tmp_path: Path) -> None:
-    host = Host(tmp_path, ManualClock(wall=time.time()), uses_files=True)
-    host.files = [service("web", ttl("c", 600))]
-    old = tmp_path / "checks" / "state" / "abc"
-    old.parent.mkdir(parents=True)
-    old.write_text(json.dumps({"check_id": "c", "status": "passing", "output": "o", "expires": 1}))
-    async with started(host):
-        assert host.state == ("passing", "o")
-        await host.restart()
-        assert (host.state, old.exists()) == (("passing", "o"), False)
 
 
 async def test_many_new_checks_run_soon_but_not_together(

@@ -10,7 +10,7 @@ from registry.agent.local.anti_entropy import HINT_INTERVAL_S, AntiEntropy
 from registry.agent.local.maintenance import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
 from registry.agent.local.orders import Orders
 from registry.agent.local.state import LocalState
-from registry.errors import RemoteProtocolError, ServerTooOld, StorageError
+from registry.errors import StorageError
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import GiveOrder
 from registry.state.catalog.orders import (
@@ -33,22 +33,14 @@ WEB_MAINTENANCE = SERVICE_MAINTENANCE_PREFIX + "web"
 
 
 class Servers(InstantBackend):
-    """Counts reads of orders. With `problem` set, the servers have an earlier version."""
+    """Counts reads of orders."""
 
-    problem: type[Exception] | None = None
     order_reads = 0
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         if isinstance(query, OrdersOfNode):
             self.order_reads += 1
-            if self.problem is not None:
-                raise RemoteProtocolError("not a query that this version knows")
         return await super().read(query, options)
-
-    async def write(self, command: Command) -> Any:
-        if self.problem is not None and isinstance(command, ReportSources):
-            raise ServerTooOld("s1", 3)
-        return await super().write(command)
 
     async def standing(self) -> AgentOrders:
         found = await super().read(OrdersOfNode(node="n1"), ReadOptions())
@@ -151,15 +143,6 @@ async def test_the_sources_of_services_are_stored(
     index = servers.machine.index
     await sync.sync_full()
     assert servers.machine.index == index, "unchanged sources are not written again"
-
-
-async def test_servers_of_an_earlier_version_are_supported(
-    local: LocalState, sync: AntiEntropy, servers: Servers
-) -> None:
-    servers.problem = ServerTooOld
-    await local.add_service(service("web"))
-    await sync.sync_full()
-    assert len((await servers.read(ServiceNodes(name="web"), ReadOptions())).value) == 1
 
 
 async def test_hints_start_a_sync_at_most_once_per_interval(

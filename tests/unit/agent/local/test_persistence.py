@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from pathlib import Path
 
 import pytest
 
 from registry.agent.local.persistence import (
     ERASE_AFTER_S,
-    StoredCheck,
-    StoredService,
-    _write_files,
-    file_name,
     stored_services,
 )
 from registry.agent.local.record_file import RecordFile
@@ -144,23 +139,6 @@ async def test_a_check_registered_for_a_service_from_a_file_is_removed_with_it(
     assert files(tmp_path)["checks"] == 0
 
 
-@pytest.mark.parametrize("content", [b"", b"{", b'{"service": 7}', b"\xff\xfe", b"[]"])
-async def test_corrupt_files_are_logged_skipped_and_kept(
-    tmp_path: Path, clock: ManualClock, caplog: pytest.LogCaptureFixture, content: bytes
-) -> None:
-    first = await restarted(clock, tmp_path)
-    await first.add_service(service("good"))
-    (tmp_path / "services").mkdir()
-    path = tmp_path / "services" / file_name("bad")
-    path.write_bytes(content)
-    with caplog.at_level(logging.ERROR, "registry.agent"):
-        second = await restarted(clock, tmp_path)
-    assert list(second.services) == ["good"]
-    await second.remove_service("good")
-    assert path.read_bytes() == content
-    assert str(path) in caplog.text
-
-
 async def test_a_check_that_may_no_longer_run_is_kept_on_disk(
     tmp_path: Path, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -173,15 +151,6 @@ async def test_a_check_that_may_no_longer_run_is_kept_on_disk(
     assert "Scripts are disabled" in caplog.text
     third = await restarted(clock, tmp_path)
     assert list(third.checks) == ["s"]
-
-
-async def test_an_interrupted_write_is_cleaned_up(tmp_path: Path, clock: ManualClock) -> None:
-    leftover = tmp_path / "services" / "abc.tmp"
-    leftover.parent.mkdir()
-    leftover.write_bytes(b"{half")
-    local = await restarted(clock, tmp_path)
-    assert not local.services
-    assert not leftover.exists()
 
 
 async def test_a_directory_that_cannot_be_written(tmp_path: Path, clock: ManualClock) -> None:
@@ -215,32 +184,6 @@ async def test_a_cancelled_registration_is_completed(tmp_path: Path, clock: Manu
             task.cancel()
         assert (name in local.services) == stored_services(str(tmp_path))(name)
     assert local.services  # at least one had started
-
-
-async def test_the_files_of_earlier_versions_are_moved(tmp_path: Path, clock: ManualClock) -> None:
-    services = {name: StoredService(service=service(name, id=name)) for name in ("web", "db")}
-    _write_files(tmp_path / "services", services)
-    _write_files(tmp_path / "checks", {"a": StoredCheck(check=ttl("a", service_id="web"))})
-    assert stored_services(str(tmp_path))("db")
-    first = await restarted(clock, tmp_path)
-    assert await first.remove_service("db")
-    second = await restarted(clock, tmp_path)
-    assert (list(second.services), list(second.checks)) == (["web"], ["a"])
-    assert not (tmp_path / "checks" / file_name("a")).exists()
-    (notice,) = (tmp_path / "services").iterdir()
-    assert "registrations" in notice.name
-
-
-async def test_a_held_level_moves_registrations_back(tmp_path: Path, clock: ManualClock) -> None:
-    first = await restarted(clock, tmp_path)
-    await first.add_service(service("web", ttl("a")))
-    await first.add_service(service("removed"))
-    held = await restarted(clock, tmp_path, feature_level_max=3)
-    await held.add_service(service("db"))
-    await held.remove_service("removed")
-    stored = {path.name for kind in ("services", "checks") for path in (tmp_path / kind).iterdir()}
-    assert stored == set(map(file_name, ("web", "db", "a")))
-    assert sorted((await restarted(clock, tmp_path)).services) == ["db", "web"]
 
 
 @pytest.mark.parametrize("line", [b"\0\0\xff\n", b'[["services","bad",{"service":7}]]\n'])

@@ -130,7 +130,8 @@ def test_no_flipped_bit_and_no_truncation_changes_the_records(path: Path) -> Non
                 assert stored(path) == {"b": 2}
 
 
-def test_a_file_that_an_older_version_has_changed_is_read(path: Path) -> None:
+def test_a_line_without_a_checksum_is_refused(path: Path) -> None:
     opened(path).append([change(a=1)])
     path.write_bytes(path.read_bytes().replace(b"\0", b'[["n","b",2]]\n', 1))
-    assert stored(path) == {"a": 1, "b": 2}
+    with pytest.raises(Corrupt, match="is damaged"):
+        stored(path)

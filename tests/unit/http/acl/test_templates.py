@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 from registry.acl.rights import ACCESSES
+from registry.acl.rules import parse_rules
 from registry.testing.in_process import InProcessAgent, agent_in_process
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -148,25 +149,10 @@ async def test_mesh_follows_operator(
     assert (await agent.http.put(f"/v1/config?token={secret}", json=entry)).status_code == status
 
 
-async def test_older_servers_get_no_later_fields_and_their_snapshots_catch_up(
+async def test_an_unknown_mesh_level_is_refused_but_ignored_in_a_stored_policy(
     agent: InProcessAgent,
 ) -> None:
-    async with agent_in_process(config={"acl": ACL, "feature_level_max": 6}) as old:
-        for kind in ("token", "role"):
-            body = {"Name": "a" * (kind == "role"), "TemplatedPolicies": [templated("dns")]}
-            assert "too old" in (await send(old, f"PUT {kind}", **body)).text
-        assert "invalid Name" in (await send(old, "PUT policy", Name="a/b")).text
-        assert (await send(old, f"GET {READ_ONLY}")).status_code == 403
-        rules = 'mesh = "any" acl = "read"'
-        await send(old, "PUT policy", Name="old", Rules=rules)
-        token = await new_token(old, Policies=[{"Name": "old"}])
-        snapshot = (await old.http.get("/v1/snapshot?token=root")).content
-    (await agent.http.put("/v1/snapshot?token=root", content=snapshot)).raise_for_status()
-    listed = await send(agent, "GET policies")
-    if "builtin/global-read-only" not in listed.text:
-        listed = await send(
-            agent, f"GET policies?index={listed.headers['X-Consul-Index']}&wait=20s"
-        )
-    assert "builtin/global-read-only" in listed.text
-    assert await rights(agent, token, "") == {"acl:read"}
+    """A snapshot of 0.x may have such a policy."""
+    rules = 'mesh = "any" acl = "read"'
     assert "Invalid mesh policy" in (await send(agent, "PUT policy", Name="new", Rules=rules)).text
+    assert parse_rules(rules) == parse_rules('acl = "read"')

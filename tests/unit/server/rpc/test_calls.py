@@ -107,8 +107,8 @@ async def test_a_relay_knows_the_limits_of_a_call(
     )
 
 
-@pytest.mark.parametrize(("body", "confirmed"), [(b"", False), (b"\xc2", False), (b"\xc3", True)])
-def test_earlier_versions_ask_for_peers_with_an_empty_body(body: bytes, confirmed: bool) -> None:
+@pytest.mark.parametrize(("body", "confirmed"), [(b"\xc2", False), (b"\xc3", True)])
+def test_the_body_of_a_call_for_peers(body: bytes, confirmed: bool) -> None:
     assert calls.PeersCall.from_body(body) == calls.PeersCall(confirmed)
 
 

@@ -137,13 +137,12 @@ def test_an_invalid_dump_is_refused_and_changes_nothing(replica: Replica) -> Non
 
 def test_an_abandoned_restore_is_dropped_unless_another_has_started(replica: Replica) -> None:
     replica.apply(KvSet(key=b"a"))
-    before = len(replica.dump())
     digest = replica.stage(replica.dump(), piece_bytes=50).digest
     replica.apply(DropRestore(digest=b"of another"))
     assert restore_progress(replica.machine.reader) is not None
     replica.apply(DropRestore(digest=digest))
     assert restore_progress(replica.machine.reader) is None
-    assert len(replica.dump()) == before
+    assert list(replica.machine.reader.scan(b"srestore", b"srestorf")) == []
 
 
 def test_entries_around_the_switch_are_applied_in_order() -> None:

@@ -16,7 +16,7 @@ from registry.state.acl.setup import SetUpAcl
 from registry.state.acl.tokens import LIFETIME_NS_MIN, CreateToken
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
-from registry.state.backup.rows import INDEX_MAX, BadRow, RowReader
+from registry.state.backup.rows import INDEX_MAX, OBSOLETE_TABLES, BadRow, RowReader
 from registry.state.base import Command, Query, Refused
 from registry.state.catalog.commands import Deregister, GiveOrder, Register
 from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
@@ -76,7 +76,7 @@ def full() -> Replica:
     replica.apply_all([KvLock(key=b"many/%d" % at, session=many) for at in range(RELEASED_MAX + 1)])
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
-        RaiseLevel(to=3),
+        RaiseLevel(to=1),
         CreateIdentity(),
         SessionDestroy(id=many),
         SessionDestroy(id=sessions[1].id),
@@ -130,7 +130,11 @@ def test_rows_of_all_tables_are_valid() -> None:
     assert list(reader.validate_rows(pairs)) == pairs
     assert reader.highest_index == replica.index
     held = {table_of(key) for key, _ in pairs}
-    missing = {key for key in reader._tables if key not in held and b"restore" not in key}
+    missing = {
+        key
+        for key in reader._tables
+        if key not in held | {*OBSOLETE_TABLES} and b"restore" not in key
+    }
     assert not missing, "the replica has no rows in these tables"
 
 

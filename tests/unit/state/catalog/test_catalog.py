@@ -206,11 +206,11 @@ def test_names_are_found_in_upper_and_lower_case(replica: Replica) -> None:
     assert len(replica.ask(ServiceNodes(name="WEB"))) == 1
 
 
-def test_new_service_tags_do_not_change_the_checks(replica: Replica) -> None:
+def test_new_service_tags_are_copied_to_the_checks(replica: Replica) -> None:
     replica.apply(node(service=web(tags=("old",)), checks=(check(service_id="s1"),)))
     replica.apply(node(service=web(tags=("new",))))
     [instance] = replica.ask(ServiceHealth(name="web"))
-    assert instance.checks[0].service_tags == ("old",)
+    assert instance.checks[0].service_tags == ("new",)
 
 
 @pytest.mark.parametrize(

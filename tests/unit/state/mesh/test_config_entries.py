@@ -80,11 +80,11 @@ def test_services_behind_gateways(replica: Replica) -> None:
         )
     )
     replica.apply(
-        SetConfigEntry(
-            kind="ingress-gateway",
-            name="in",
-            settings={"Listeners": [{"Port": 80, "Services": [{"Name": "web", "Hosts": ["h"]}]}]},
-        )
+        SetConfigEntry(kind="service-defaults", name="web", settings={"Protocol": "http"})
+    )
+    listener = {"Port": 80, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["h"]}]}
+    replica.apply(
+        SetConfigEntry(kind="ingress-gateway", name="in", settings={"Listeners": [listener]})
     )
     [legacy] = replica.ask(GatewayServices(gateway="out"))
     assert (legacy.service, legacy.gateway_kind, legacy.sni) == (

@@ -169,15 +169,15 @@ def replica() -> Replica:
     return Replica()
 
 
-def put(replica: Replica, key: str, settings: EntryFields, *, must_fit: bool = True) -> Any:
+def put(replica: Replica, key: str, settings: EntryFields) -> Any:
     kind, _, name = key.partition("/")
-    command = SetConfigEntry(kind=kind, name=name, settings=dict(settings), must_fit=must_fit)
+    command = SetConfigEntry(kind=kind, name=name, settings=dict(settings))
     return replica.apply(command)
 
 
 def delete(replica: Replica, key: str) -> Any:
     kind, _, name = key.partition("/")
-    return replica.apply(DeleteConfigEntry(kind=kind, name=name, must_fit=True))
+    return replica.apply(DeleteConfigEntry(kind=kind, name=name))
 
 
 def test_a_change_must_not_break_chains_that_use_the_service(replica: Replica) -> None:
@@ -227,8 +227,3 @@ def test_a_listener_has_the_protocol_of_its_services(replica: Replica) -> None:
     put(replica, "service-defaults/a", {"Protocol": "http"})
     assert put(replica, "ingress-gateway/x", settings) is True
     assert delete(replica, "ingress-gateway/x") is True
-
-
-def test_commands_in_old_logs_are_not_validated(replica: Replica) -> None:
-    assert put(replica, "service-splitter/a", splits("b"), must_fit=False) is True
-    assert replica.apply(DeleteConfigEntry(kind="service-splitter", name="a")) is True

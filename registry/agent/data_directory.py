@@ -1,0 +1,53 @@
+"""Creates the data directory, and refuses one that an earlier 0.x version wrote.
+
+Only a server's store has a format number. So each agent first creates an empty file whose name says
+that the directory has the present layout. A directory without it is new, or was a Consul client's,
+or belongs to 0.x; the other files tell which.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from registry.errors import OlderFormat, StorageError
+from registry.private_files import make_private_directory, open_private, sync_directory
+
+LAYOUT_FILE = "layout-1"
+
+#: Files that Consul does not write.
+_OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.guard")
+
+#: The first versions had one file for each registration. Consul's begin with a capital field name.
+_OWN_REGISTRATIONS = {"services/*": b'{"service":', "checks/*": b'{"check":'}
+
+
+def prepare_data_directory(data_dir: Path) -> None:
+    """Raises `OlderFormat` before anything is changed, and `StorageError`."""
+    marker = data_dir / LAYOUT_FILE
+    try:
+        is_marked = marker.exists()
+        if not is_marked and _was_used(data_dir):
+            raise OlderFormat(data_dir, f". If only {marker} was lost, create it as an empty file")
+        make_private_directory(data_dir)
+        if not is_marked:
+            open(marker, "wb", opener=open_private).close()
+            sync_directory(data_dir)
+    except OSError as error:
+        raise StorageError(
+            f"cannot make the data directory {data_dir}: {error.strerror}; choose one that this "
+            "user may write with -data-dir"
+        ) from error
+
+
+def _was_used(data_dir: Path) -> bool:
+    """Whether an agent of this program has run in the directory."""
+    if any((data_dir / name).exists() for name in _OWN_FILES):
+        return True
+    # A store alone was put there by an operator, and its own format number decides.
+    if (data_dir / "node-id").exists() and any(data_dir.glob("store/*")):
+        return True
+    return any(
+        path.is_file() and path.read_bytes().startswith(start)
+        for pattern, start in _OWN_REGISTRATIONS.items()
+        for path in data_dir.glob(pattern)
+    )
