@@ -60,7 +60,6 @@ from registry.plugins.lifecycle import Lifecycle
 from registry.raft.shell.disk import stored_identity
 from registry.server.access.observer import RightsObserver
 from registry.server.change_feed import RowView
-from registry.server.reading.answer_source import AnswerSource
 from registry.server.standing_tasks import StandingTasks
 from registry.storage.store import Store
 from registry.values.durations import SECOND
@@ -209,7 +208,7 @@ class AgentParts:
             datacenters=role.datacenters,
             tokens=tokens,
             resolver=resolver,
-            answer_source=AnswerSource(role.server) if isinstance(role, ServerRole) else None,
+            answer_source=role.server.answer_source if isinstance(role, ServerRole) else None,
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
         self.front_ends = [make(facade) for make in front_ends.makers]

@@ -24,7 +24,6 @@ import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -33,15 +32,13 @@ from registry.raft.membership import Promote, Remove, voter_ids
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.quorum import majority
 from registry.raft.shell.reports import FollowerView, LogStatus
+from registry.server.consensus import ClusterConsensus
 from registry.server.members import MemberPool, ServerMember, servers_of
 from registry.server.rpc.confirmation import CONTACT_MAX_MS, is_responding
 from registry.state.operator import AutopilotSettings
 from registry.tasks import is_set_within
 from registry.values.durations import MILLISECOND, SECOND
 from registry.values.members import MemberStatus
-
-if TYPE_CHECKING:
-    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.autopilot")
 
@@ -281,7 +278,7 @@ class Autopilot:
 
     datacenter: str
     consensus: ClusterConsensus
-    pool: Callable[[], MemberPool]
+    pool: MemberPool
     settings: Callable[[], AutopilotSettings]
     monotonic: Callable[[], float] = time.monotonic
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
@@ -328,7 +325,7 @@ class Autopilot:
             last_term=consensus.last_term,
             configuration=consensus.configuration,
             followers=consensus.followers(),
-            members=servers_of(self.pool().members(), self.datacenter),
+            members=servers_of(self.pool.members(), self.datacenter),
             recent=frozenset(
                 server_id
                 for server_id, since in self._since.items()
@@ -410,7 +407,7 @@ class Autopilot:
         )
         if removal.member_name:
             # All members must learn that it left. That event then removes it from Raft.
-            await self.pool().force_leave(removal.member_name)
+            await self.pool.force_leave(removal.member_name)
             return
         index = self.consensus.configuration.index
         await self.consensus.change_configuration(Remove(id=server.id, based_on=index))

@@ -27,18 +27,16 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, LogPosition, Peer, Segment, VotingRole
+from registry.server.consensus import ClusterConsensus
 from registry.server.members import ServerMember
 from registry.tasks import is_set_within
 from registry.values.members import MemberStatus
-
-if TYPE_CHECKING:
-    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.bootstrap")
 

@@ -1,23 +1,95 @@
-"""Assembles a server from its parts."""
+"""Assembles a server: the only module that knows all parts, and how they are connected.
+
+Each step uses only the parts of earlier steps:
+
+    core        network, consensus, members, proposals, forwarding
+    access      how writes, reads and calls are checked, with or without access control
+    cluster     joining, leaving, autopilot and the reconciliation of members
+    requests    the table of calls, the routers, and the RPC endpoint
+    leader      the list of tasks that run while this server leads
+"""
 
 from __future__ import annotations
 
+import asyncio
 import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
+from registry.membership.addresses import format_address
+from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
-from registry.server.access.gate import Gate
-from registry.server.acl.duties import AclDuties
-from registry.server.acl.secondary import SecondaryAcl
-from registry.server.host import CallTable, Host, ReplicatedState
+from registry.server.access.calls import CheckedCalls
+from registry.server.access.gate import Gate, GrantSource
+from registry.server.access.mixed import OtherGates
+from registry.server.access.unchecked import UncheckedCalls, UncheckedWrites
+from registry.server.access.usage_calls import UsageHandlers
+from registry.server.access.writes import CheckedWrites
+from registry.server.acl.duties import AclBootstrap, StoredGrants, reap_tokens
+from registry.server.acl.secondary import SecondaryAcl, SecondaryReads
+from registry.server.acl.settings import AclSettings
+from registry.server.autopilot import Autopilot
+from registry.server.bootstrap import Bootstrap
+from registry.server.change_feed import ChangeFeed
+from registry.server.datacenters import DatacenterClients
+from registry.server.departure import Departure
+from registry.server.expiry import SessionExpiry
+from registry.server.host import CallTable, Host, LeaderTask, ReplicatedState, ServerPlugins
+from registry.server.leader import Housekeeping, LeaderTasks, Task
+from registry.server.levels import FeatureLevels
 from registry.server.login.logins import Logins
-from registry.server.rpc.calls import AuthorityCall, CertificateCall
+from registry.server.members import Members
+from registry.server.migration import Migrations
+from registry.server.proposals import Preparations, Proposer, WritePreparation
+from registry.server.readiness import ReadinessProbe
+from registry.server.reading.answer_source import AnswerSource
+from registry.server.reading.reads import Reads
+from registry.server.readmission import Readmission
+from registry.server.reconcile import Reconciler
+from registry.server.restores import drop_abandoned, prepare_restore
+from registry.server.routing import (
+    CallRouter,
+    LocalCalls,
+    LocalReads,
+    LocalWrites,
+    ReadRouter,
+    WriteRouter,
+)
+from registry.server.rpc.calls import (
+    AclBootstrapCall,
+    AclReplicationCall,
+    CallHandlers,
+    LeavingCall,
+    LoginCall,
+    MigrateCall,
+    MovedCall,
+    PeersCall,
+    SealCall,
+)
+from registry.server.rpc.confirmation import Confirmation
+from registry.server.rpc.endpoint import ServerCalls
+from registry.server.rpc.forwarding import Forwarding
 from registry.server.rpc.network import ServerNetwork
+from registry.server.rpc.peers import Peers
+from registry.server.rpc_handlers import (
+    DISABLED,
+    ClusterHandlers,
+    DatacenterHandlers,
+    acl_replication,
+)
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
+from registry.server.validation import Validators
+from registry.state.backup.restore import SwitchState
+from registry.state.catalog.commands import GiveOrder
 from registry.state.cluster import cluster_identity
 from registry.state.machine import StateMachine
+from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
+from registry.state.recent import LEADERSHIP
 from registry.storage.store import Store
+from registry.values.publisher import Publisher
 
 
 def build_server(
@@ -27,14 +99,163 @@ def build_server(
     host: Host,
     *,
     calls: CallTable | None = None,
+    leader_tasks: Sequence[LeaderTask] = (),
     rng: random.Random | None = None,
 ) -> Server:
     """Return a server that has bound its port and is ready for `run`.
 
-    `machine` has the state in `store`. Raises `ConfigError` if the port is in use, and
-    `StorageError` if the store belongs to another server.
+    `machine` has the state in `store`. `calls` and `leader_tasks` are added to the server's own.
+    Raises `ConfigError` if the port is in use, and `StorageError` if the store belongs to another
+    server.
     """
-    network = ServerNetwork(settings.network, host.recorder)
+    core = _Core(settings, store, machine, host, rng)
+    access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
+    cluster = _Cluster(core)
+    state, reads = access.state, access.reads
+    reads.failures.subscribe(host.on_failure)
+
+    handlers: CallHandlers = {
+        **_own_handlers(core, access, cluster),
+        **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
+    }
+    write_router = WriteRouter(access.local_writes, core.forwarding)
+    read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
+    call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
+    rpc = core.network.rpc
+    endpoint = ServerCalls(rpc, core.admit, write_router, read_router, call_router, handlers)
+    rpc.serve(endpoint.handlers())
+
+    sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
+    housekeeping = Housekeeping(machine, state.propose, settings.facts.feature_level)
+    leader = LeaderTasks(
+        core.driver,
+        host.recorder,
+        on_start=cluster.autopilot.begin,
+        first=housekeeping.create_identity,
+        tasks=(
+            sessions.keep_timers,
+            sessions.timers.run,
+            housekeeping.reap,
+            housekeeping.release_locks,
+            cluster.reconciler.run,
+            cluster.reconciler.follow_restores,
+            cluster.autopilot.run,
+            core.feed.lead,
+            partial(drop_abandoned, machine, state.propose),
+            cluster.confirmation.run,
+            *access.leader_tasks,
+            *(partial(task, state) for task in leader_tasks),
+        ),
+    )
+    # In this order: the leader's tasks end before anything else learns of the change.
+    core.driver.role_changes.subscribe(leader.role_changed)
+    core.driver.role_changes.subscribe(core.role_changed)
+
+    core.network.bind()
+    return Server(
+        settings=settings,
+        machine=machine,
+        driver=core.driver,
+        network=core.network,
+        peers=core.peers,
+        members=core.members,
+        datacenters=core.datacenters,
+        gate=access.gate,
+        reads=reads,
+        answer_source=AnswerSource(machine, core.driver, reads, access.gate, core.count_query),
+        proposer=core.proposer,
+        write_router=write_router,
+        read_router=read_router,
+        call_router=call_router,
+        bootstrap=cluster.bootstrap,
+        departure=core.departure,
+        autopilot=cluster.autopilot,
+        reconciler=cluster.reconciler,
+        sessions=sessions,
+        admit=core.admit,
+        use_plugins=core.plugin_changes.publish,
+        tasks=(
+            core.network.run,
+            core.driver.run,
+            leader.run,
+            cluster.bootstrap.run,
+            cluster.readmission.run,
+            core.feed.run,
+            core.datacenters.run,
+            *([reads.summaries.find] if settings.serves_ui else []),
+            *access.tasks,
+        ),
+    )
+
+
+class _Core:
+    """The parts that all later steps use. It never leaves this module."""
+
+    def __init__(
+        self,
+        settings: ServerSettings,
+        store: Store,
+        machine: StateMachine,
+        host: Host,
+        rng: random.Random | None,
+    ) -> None:
+        self.settings, self.machine, self.host = settings, machine, host
+        facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
+        self.network = network = ServerNetwork(settings.network, recorder)
+        self.driver = driver = _consensus(settings, store, machine, host, network, rng)
+        network.enter_cluster(cluster_identity(machine.reader).id)
+        self.peers = Peers(network.addresses, network.pool)
+        self.members = Members(host.gossip, facts.datacenter, facts.node_id, facts.node_name)
+        self.members.changes.subscribe(network.member_changed)
+        self.other_gates = OtherGates(facts.node_name, machine.reader)
+        self.levels = FeatureLevels(driver, machine.reader, self.members)
+        self.proposer = Proposer(driver, machine, self.levels, recorder)
+        self.proposer.subscribe((GiveOrder,), self._announce_order)
+        self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
+        self.departure = Departure(driver, self.peers, hold_s)
+        self.datacenters = DatacenterClients(
+            facts.datacenter,
+            facts.node_name,
+            hold_s,
+            host.gossip.wan,
+            recorder.count,
+            settings.network.pool,
+        )
+        self.count_query = recorder.counter("rpc.query").add
+        self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
+        self.validators = Validators(host.plugins.validators)
+        self.plugin_changes = Publisher[ServerPlugins]()
+        self.plugin_changes.subscribe(self._use_plugins)
+
+    def admit(self, request: object, consistency: str) -> None:
+        self.host.limit(request, consistency, self.driver.is_leader)
+
+    def role_changed(self, change: RoleChange) -> None:
+        self.forwarding.leader_changed()
+        self.machine.topics.publish(frozenset({LEADERSHIP}))
+        if change.role is RaftRole.LEADER:
+            self.host.gossip.announce_leader()
+
+    def _announce_order(self, order: GiveOrder, applied: asyncio.Future[Any]) -> None:
+        def announce(_: object) -> None:
+            if not applied.cancelled() and applied.exception() is None:
+                self.host.gossip.announce_order(order.node)
+
+        applied.add_done_callback(announce)
+
+    def _use_plugins(self, plugins: ServerPlugins) -> None:
+        self.feed.replace(plugins.sinks)
+        self.validators.active = plugins.validators
+
+
+def _consensus(
+    settings: ServerSettings,
+    store: Store,
+    machine: StateMachine,
+    host: Host,
+    network: ServerNetwork,
+    rng: random.Random | None,
+) -> RaftDriver:
     driver = RaftDriver(
         server_id=settings.facts.node_id,
         store=store,
@@ -49,28 +270,189 @@ def build_server(
         recorder=host.recorder,
     )
     driver.configurations.subscribe(host.on_configuration)
-    network.enter_cluster(cluster_identity(machine.reader).id)
-    network.bind()
-    acl, gate = settings.acl, None
-    if acl is not None:
-        gate = Gate(
-            machine,
-            datacenter=settings.facts.datacenter,
-            default_policy=acl.default_policy,
-            key_list_policy=acl.key_list_policy,
+    driver.failures.subscribe(host.on_failure)
+    network.transport.received.subscribe(driver.receive)
+    network.transport.unreachable.subscribe(driver.unreachable)
+    network.transport.gone.subscribe(driver.gone)
+    return driver
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Access:
+    """The parts that differ with and without access control."""
+
+    gate: Gate | None
+    reads: Reads
+    state: ReplicatedState
+    local_writes: LocalWrites
+    local_reads: LocalReads
+    #: Makes the check of calls, once their table is complete.
+    local_calls: Callable[[CallHandlers, ReadRouter], LocalCalls]
+    handlers: CallHandlers
+    tasks: Sequence[Task]
+    leader_tasks: Sequence[Task]
+
+
+def _unchecked_access(core: _Core) -> _Access:
+    driver, others = core.driver, core.other_gates
+    core.members.changes.subscribe(others.member_changed)
+    reads, state = _reads(core, None)
+    preparation = _write_preparation(core, {})
+    return _Access(
+        gate=None,
+        reads=reads,
+        state=state,
+        local_writes=UncheckedWrites(driver, others, core.validators, preparation.propose),
+        local_reads=reads,
+        local_calls=lambda handlers, _: UncheckedCalls(others, handlers),
+        handlers={AclReplicationCall: partial(acl_replication, driver, None)},
+        tasks=(),
+        leader_tasks=(),
+    )
+
+
+def _checked_access(core: _Core, acl: AclSettings) -> _Access:
+    machine, driver, host, propose = core.machine, core.driver, core.host, core.proposer.propose
+    datacenter = core.settings.facts.datacenter
+    grants: GrantSource
+    if acl.primary == datacenter:
+        grants = stored = StoredGrants(machine, driver, propose, acl)
+        secondary, keep_current = None, stored.keep_set_up
+    else:
+        relay = core.datacenters.relay
+        grants = secondary = SecondaryAcl(acl, machine, propose, relay, host.replication_token)
+        keep_current = secondary.replication.run
+    gate = Gate(
+        machine,
+        grants,
+        host.observer,
+        datacenter=datacenter,
+        default_policy=acl.default_policy,
+        key_list_policy=acl.key_list_policy,
+    )
+    reads, state = _reads(core, gate)
+    logins = Logins(state, host.plugins.login_types, datacenter, secondary)
+    core.plugin_changes.subscribe(logins.use_plugins)
+    replication = secondary.replication if secondary else None
+    return _Access(
+        gate=gate,
+        reads=reads,
+        state=state,
+        local_writes=CheckedWrites(
+            consensus=driver,
+            state=state,
+            gate=gate,
+            validators=core.validators,
+            preparation=_write_preparation(core, logins.preparations()),
+            primary=secondary,
+        ),
+        local_reads=(
+            SecondaryReads(reads, gate, secondary.grants, secondary.primary) if secondary else reads
+        ),
+        local_calls=lambda handlers, read_router: CheckedCalls(
+            consensus=driver,
+            state=state,
+            gate=gate,
+            handlers=handlers,
+            read=read_router.read,
+            is_leaving=core.departure.is_confirmed,
+            is_secondary=secondary is not None,
+        ),
+        handlers={
+            LoginCall: logins.login,
+            AclBootstrapCall: (secondary or AclBootstrap(state, acl)).bootstrap,
+            AclReplicationCall: partial(acl_replication, driver, replication),
+        },
+        tasks=[secondary.grants.run] if secondary else [],
+        leader_tasks=(keep_current, partial(reap_tokens, machine, propose)),
+    )
+
+
+def _reads(core: _Core, gate: Gate | None) -> tuple[Reads, ReplicatedState]:
+    reads = Reads(
+        core.machine,
+        core.driver,
+        hold_timeout_s=core.settings.hold_timeout_s,
+        access=gate,
+        other_gates=core.other_gates,
+        has_own_checks=core.host.has_own_checks,
+    )
+    return reads, ReplicatedState(core.machine, reads.admit, core.proposer.propose)
+
+
+def _write_preparation(core: _Core, more: Preparations) -> WritePreparation:
+    restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
+    preparations: Preparations = {SwitchState: restore, **more}
+    return WritePreparation(core.driver, core.levels, core.proposer, preparations)
+
+
+class _Cluster:
+    """The parts that keep the Raft configuration and the catalog in step with the members."""
+
+    def __init__(self, core: _Core) -> None:
+        settings, driver, network, members = core.settings, core.driver, core.network, core.members
+        facts = settings.facts
+
+        def autopilot_settings() -> AutopilotSettings:
+            _, record = GetAutopilot().run(core.machine.reader)
+            return settings_in_force(settings.autopilot, record)
+
+        self.autopilot = Autopilot(facts.datacenter, driver, members.pool, autopilot_settings)
+        self.confirmation = Confirmation(
+            network.hello, driver, network.addresses.connected_address, network.rpc.security
         )
-        if host.observer is not None:
-            gate.observe_with(host.observer)
-    server = Server(settings, machine, driver, network, host, gate)
-    server.reads.has_own_checks = host.has_own_checks
-    if acl is not None and gate is not None:
-        server.logins = Logins(server, host.plugins.login_types)
-        if acl.primary != settings.facts.datacenter:
-            server.secondary = SecondaryAcl(server, gate, acl)
-            server.secondary.replication_token = host.replication_token
-        server.duties.acl = AclDuties(server, gate, acl)
-    if calls:
-        state = ReplicatedState(machine, server.reads.admit, server.propose)
-        server.on_certificate = partial(calls[CertificateCall], state)
-        server.on_authority = partial(calls[AuthorityCall], state)
-    return server
+        self.reconciler = Reconciler(
+            facts,
+            core.machine,
+            core.proposer.propose,
+            driver,
+            members.pool,
+            on_server_added=self.autopilot.act_soon,
+            change_error=self.confirmation.change_error,
+            recorder=core.host.recorder,
+        )
+        self.readmission = Readmission(
+            address=format_address((facts.address, facts.server_port)),
+            consensus=driver,
+            servers=members.servers,
+            ask=lambda address: core.peers.ask_at(address, PeersCall(confirmed=True)),
+            remove=core.departure.remove_former_entry,
+        )
+        self.bootstrap = Bootstrap(
+            expect=settings.bootstrap_expect,
+            engine=settings.first_engine,
+            consensus=driver,
+            servers=members.servers,
+            ask=lambda address: core.peers.ask_at(address, PeersCall()),
+            replace_former=self.readmission.replace_former,
+        )
+        self.confirmation.confirmed.subscribe(lambda _: self.reconciler.request_pass())
+        members.changes.subscribe(self.reconciler.member_changed)
+        members.changes.subscribe(lambda _: self.bootstrap.members_changed())
+        members.changes.subscribe(lambda _: self.readmission.members_changed())
+
+
+def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandlers:
+    driver, members, peers, state = core.driver, core.members, core.peers, access.state
+    of_cluster = ClusterHandlers(
+        consensus=driver,
+        state=state,
+        members=members,
+        peers=peers,
+        bootstrap=cluster.bootstrap,
+        autopilot=cluster.autopilot,
+        readiness=ReadinessProbe(driver, peers, state.admit, cluster.autopilot.has_just_returned),
+        request_pass=cluster.reconciler.request_pass,
+        node_name=core.settings.facts.node_name,
+        configured_autopilot=core.settings.autopilot,
+    )
+    migrations = Migrations(driver, members, peers, core.forwarding.wait_for_change)
+    return {
+        **DISABLED,
+        **of_cluster.handlers(),
+        **DatacenterHandlers(state, core.datacenters, core.host.gossip).handlers(),
+        **UsageHandlers(driver, members, peers, core.host.observer).handlers(),
+        **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
+        LeavingCall: core.departure.answer,
+        **access.handlers,
+    }

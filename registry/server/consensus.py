@@ -2,7 +2,7 @@
 
 Requests need only `Consensus`. `ClusterConsensus` adds the management of the cluster.
 `registry.raft.shell.driver.RaftDriver` implements both, with the core of the present segment, and
-documents the errors of each call. Only type checkers import this module.
+documents the errors of each call.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Configuration, LogPosition
 from registry.raft.ready import RoleChange
-from registry.raft.shell.reports import EngineHealth, FollowerView
+from registry.raft.shell.reports import EngineHealth, FollowerView, LogStatus
 from registry.values.publisher import Publisher
 
 
@@ -121,3 +121,14 @@ class ClusterConsensus(Consensus, Protocol):
     def durable_position(self) -> LogPosition: ...
     def followers(self) -> dict[str, FollowerView]: ...
     def statistics(self) -> dict[str, str]: ...
+
+
+def log_status(consensus: ClusterConsensus) -> LogStatus:
+    """Where the log is, and whether this server can use it."""
+    segment, health = consensus.configuration.segment, consensus.engine_health
+    problem = health.problem
+    if consensus.outage and not problem:
+        problem = "the new cluster has no log there yet; another server may know the reason"
+    epoch = max(0, consensus.term - segment.first_term) if segment.name else 0
+    engine = segment.engine or "raft"
+    return LogStatus(engine, not problem, segment.name, epoch, problem, health.failures)

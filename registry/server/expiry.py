@@ -14,11 +14,29 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import Any
 
 from registry.errors import RegistryError
+from registry.server.consensus import Consensus
+from registry.server.proposals import Proposer
+from registry.state.base import Command
+from registry.state.kv import RELEASED_MAX, held_keys
+from registry.state.machine import StateMachine
+from registry.state.sessions import (
+    SessionCreate,
+    SessionDestroy,
+    SessionRenew,
+    SessionsWithTtl,
+    find_session,
+)
+from registry.state.topics import ALL
 from registry.tasks import is_set_within
+from registry.values.durations import SECOND
+from registry.values.recorder import Recorder, timed
+from registry.values.session import Session
 
 logger = logging.getLogger("registry.server.expiry")
 
@@ -116,3 +134,57 @@ class SessionTimers:
             self.end_after(session_id, RETRY_SECONDS)
             return problem
         return None
+
+
+class SessionExpiry:
+    """Keeps the timers in step with the sessions. The leader runs `keep_timers` and the timers."""
+
+    def __init__(
+        self, consensus: Consensus, machine: StateMachine, proposer: Proposer, recorder: Recorder
+    ) -> None:
+        self._consensus, self._machine = consensus, machine
+        self._proposer, self._recorder = proposer, recorder
+        self.timers = SessionTimers(
+            self._expire,
+            time.monotonic,
+            lambda session_id: len(held_keys(machine.reader, session_id, RELEASED_MAX)),
+        )
+        proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
+
+    async def keep_timers(self) -> None:
+        """Start the timers of all sessions, now and after each restore of the state."""
+        while True:
+            with self._machine.topics.waiting((ALL,)) as restored:
+                _, sessions = SessionsWithTtl().run(self._machine.reader)
+                self.timers.reset({s.id: s.ttl_ns / SECOND for s in sessions})
+                await restored.event.wait()
+
+    def observe(self, command: Command, applied: asyncio.Future[Any]) -> None:
+        """Update the timers once a command is applied, even if its caller is cancelled."""
+        if isinstance(command, SessionRenew) and self._consensus.is_leader:
+            # No expiry may follow this renewal into the log. The state would refuse it by their
+            # timestamps, but not if the wall clock has jumped between the two.
+            self._restart_timer(command.id)
+        applied.add_done_callback(lambda _: self._update_timers(command, applied))
+
+    def _update_timers(self, command: Command, applied: asyncio.Future[Any]) -> None:
+        if applied.cancelled() or applied.exception():
+            return  # the next leader starts all timers
+        result = applied.result()
+        if isinstance(command, SessionCreate | SessionRenew):
+            if isinstance(result, Session) and result.ttl_ns:
+                self.timers.renew(result.id, result.ttl_ns / SECOND)
+        elif isinstance(command, SessionDestroy):
+            if result is False:  # renewed just before it expired
+                self._restart_timer(command.id)
+            else:
+                self.timers.forget(command.id)
+
+    async def _expire(self, session_id: str) -> object:
+        with timed(self._recorder, "session_ttl.invalidate"):
+            return await self._proposer.propose(SessionDestroy(id=session_id, reason="ttl"))
+
+    def _restart_timer(self, session_id: str) -> None:
+        session = find_session(self._machine.reader, session_id)
+        if isinstance(session, Session) and session.ttl_ns:
+            self.timers.renew(session.id, session.ttl_ns / SECOND)

@@ -6,7 +6,7 @@ tags is not treated as a server (gossip.md, section 12.2).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 
 import msgspec
@@ -18,6 +18,7 @@ from registry.membership.agent_tags import AgentTags, ServerTags, read_server
 from registry.raft.messages import Peer
 from registry.state.level import FEATURE_LEVEL
 from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
 
 
 class ServerMember(ServerTags, frozen=True, kw_only=True):
@@ -42,6 +43,35 @@ class MemberPool(Protocol):
     async def force_leave(self, name: str) -> None:
         """Mark a failed member as left, in this pool and in the WAN pool."""
         ...
+
+
+class Members:
+    """The members of one server's pool, and their changes."""
+
+    def __init__(self, pool: MemberPool, datacenter: str, own_id: str, own_name: str) -> None:
+        self.pool = pool
+        #: Each member that has changed. REAPED means that the pool has forgotten it.
+        self.changes = Publisher[Member]()
+        self._datacenter, self._own = datacenter, {own_id: own_name}
+        self._servers: list[ServerMember] | None = None
+
+    def member_changed(self, member: Member) -> None:
+        self._servers = None
+        self.changes.publish(member)
+
+    def servers(self) -> list[ServerMember]:
+        """The servers of this datacenter, as the gossip pool knows them."""
+        return servers_of(self.pool.members(), self._datacenter)
+
+    def cached_servers(self) -> Sequence[ServerMember]:
+        """Like `servers`, but cached: any caller may ask, and pools are large."""
+        if self._servers is None:
+            self._servers = self.servers()
+        return self._servers
+
+    def server_names(self) -> Mapping[str, str]:
+        """The names of the servers by id."""
+        return {each.id: each.name for each in self.cached_servers()} | self._own
 
 
 def server_of(member: Member) -> ServerMember | None:

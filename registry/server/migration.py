@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
 
 from registry.errors import (
     PermissionDenied,
@@ -20,11 +20,11 @@ from registry.errors import (
 )
 from registry.raft.membership import ChangePending, Seal
 from registry.raft.messages import Segment
+from registry.server.consensus import ClusterConsensus
+from registry.server.members import Members
 from registry.server.rpc.calls import Call, MigrateCall, MigrationReport, MovedCall, SealCall
 from registry.server.rpc.confirmation import is_responding
-
-if TYPE_CHECKING:
-    from registry.server.server import Server
+from registry.server.rpc.peers import Peers
 
 logger = logging.getLogger("registry.server")
 
@@ -41,8 +41,15 @@ _ANSWER_LIMIT_S = 8.0
 class Migrations:
     """One server's part in migrations, as the leader or as a follower."""
 
-    def __init__(self, server: Server) -> None:
-        self._server, self._driver = server, server.driver
+    def __init__(
+        self,
+        consensus: ClusterConsensus,
+        members: Members,
+        peers: Peers,
+        next_leader_change: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._driver, self._members, self._peers = consensus, members, peers
+        self._next_leader_change = next_leader_change
         self._target = ""  # of the migration that this server leads now
         self._seal: Seal | None = None
 
@@ -116,7 +123,7 @@ class Migrations:
     async def _call_error(self, server_id: str, call: Call[None]) -> str | None:
         try:
             async with asyncio.timeout(_ANSWER_LIMIT_S):
-                await self._server.ask_at(self._server.address_of(server_id), call)
+                await self._peers.ask_at(self._peers.address_of(server_id), call)
         except TimeoutError:
             return f"no answer within {_ANSWER_LIMIT_S:g} s"
         except RegistryError as problem:
@@ -124,7 +131,7 @@ class Migrations:
         return None
 
     def _name(self, server_id: str) -> str:
-        return self._server.server_names().get(server_id, server_id)
+        return self._members.server_names().get(server_id, server_id)
 
     # -- each server -------------------------------------------------------------------------
 
@@ -146,7 +153,7 @@ class Migrations:
         try:
             async with asyncio.timeout(MOVE_LIMIT_S):
                 while driver.term < segment.first_term or not driver.leader_id:
-                    await self._server.forwarding.wait_for_change()
+                    await self._next_leader_change()
         except TimeoutError:
             raise TimedOut(
                 f"the log continues on {segment.engine or 'raft'}, but has no leader there yet; "

@@ -8,7 +8,8 @@ of the leader they need each other. `judge` makes the answer from the leader's r
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 import msgspec
 
@@ -16,11 +17,10 @@ from registry.errors import NotLeader, RegistryError
 from registry.raft.membership import voter_ids
 from registry.raft.quorum import majority
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
+from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.rpc.calls import PeersCall, ReadinessCall
+from registry.server.rpc.peers import Peers
 from registry.state.base import ReadOptions
-
-if TYPE_CHECKING:
-    from registry.server.server import Server
 
 #: Time limits of a voter's question to another one, and of the leader's question that includes it.
 REACH_S, ANSWER_S = 1.5, 3.0
@@ -37,55 +37,62 @@ class Verdict(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-async def ask_voters(server: Server) -> dict[str, Readiness]:
-    """Return the readiness of each voter by id. Raises `NotLeader`, `NoLeader`."""
-    driver = server.driver
-    await server.reads.admit(ReadOptions(mode="consistent"))
-    voters, index = voter_ids(driver.configuration), driver.commit_index
-    found = await asyncio.gather(*(_ask(server, ReadinessCall(each, index)) for each in voters))
-    if not driver.is_leader:
-        raise NotLeader(driver.leader_id)
-    return dict(zip(voters, found, strict=True))
+@dataclass(frozen=True, slots=True)
+class ReadinessProbe:
+    """One server's part, as the leader or as a voter."""
 
+    consensus: ClusterConsensus
+    peers: Peers
+    #: Waits until this server may answer a read with these options.
+    admit: Callable[[ReadOptions], Awaitable[object]]
+    #: Returns whether the server with an id was absent within the stabilization time.
+    has_just_returned: Callable[[str], bool]
 
-async def _ask(server: Server, call: ReadinessCall) -> Readiness:
-    if call.server_id == server.driver.server_id:
-        return await own_readiness(server, call)
-    try:
-        async with asyncio.timeout(ANSWER_S):
-            found = await server.ask_at(server.address_of(call.server_id), call)
-    except (RegistryError, TimeoutError):
-        return Readiness("does not answer")
-    if not found.problem and server.duties.autopilot.has_just_returned(call.server_id):
-        return Readiness("has just returned, and is not stable yet")
-    return found
+    async def ask_voters(self) -> dict[str, Readiness]:
+        """Return the readiness of each voter by id. Raises `NotLeader`, `NoLeader`."""
+        driver = self.consensus
+        await self.admit(ReadOptions(mode="consistent"))
+        voters, index = voter_ids(driver.configuration), driver.commit_index
+        found = await asyncio.gather(*(self._ask(ReadinessCall(each, index)) for each in voters))
+        if not driver.is_leader:
+            raise NotLeader(driver.leader_id)
+        return dict(zip(voters, found, strict=True))
 
+    async def _ask(self, call: ReadinessCall) -> Readiness:
+        if call.server_id == self.consensus.server_id:
+            return await self.own_readiness(call)
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                found = await self.peers.ask_at(self.peers.address_of(call.server_id), call)
+        except (RegistryError, TimeoutError):
+            return Readiness("does not answer")
+        if not found.problem and self.has_just_returned(call.server_id):
+            return Readiness("has just returned, and is not stable yet")
+        return found
 
-async def own_readiness(server: Server, call: ReadinessCall) -> Readiness:
-    driver = server.driver
-    if call.server_id != driver.server_id:
-        return Readiness("was replaced by another server at its address")
-    others = [each for each in voter_ids(driver.configuration) if each != driver.server_id]
-    reached = await asyncio.gather(*(_reaches(server, each) for each in others))
-    if driver.durable_position.index < call.index:
-        await asyncio.sleep(STORE_S)
-    if not server.log_status().available:
-        return Readiness("cannot use the log engine")
-    if driver.is_silent or driver.durable_position.index < call.index:
-        return Readiness("has not caught up with the log")
-    return Readiness(
-        unreached=tuple(each for each, ok in zip(others, reached, strict=True) if not ok)
-    )
+    async def own_readiness(self, call: ReadinessCall) -> Readiness:
+        driver = self.consensus
+        if call.server_id != driver.server_id:
+            return Readiness("was replaced by another server at its address")
+        others = [each for each in voter_ids(driver.configuration) if each != driver.server_id]
+        reached = await asyncio.gather(*(self._reaches(each) for each in others))
+        if driver.durable_position.index < call.index:
+            await asyncio.sleep(STORE_S)
+        if not log_status(driver).available:
+            return Readiness("cannot use the log engine")
+        if driver.is_silent or driver.durable_position.index < call.index:
+            return Readiness("has not caught up with the log")
+        return Readiness(
+            unreached=tuple(each for each, ok in zip(others, reached, strict=True) if not ok)
+        )
 
-
-async def _reaches(server: Server, server_id: str) -> bool:
-    address = server.address_of(server_id)
-    server.network.pool.revive(address)  # an earlier failure says nothing about the present
-    try:
-        async with asyncio.timeout(REACH_S):
-            return (await server.ask_at(address, PeersCall())).server_id == server_id
-    except (RegistryError, TimeoutError):
-        return False
+    async def _reaches(self, server_id: str) -> bool:
+        address = self.peers.address_of(server_id)
+        try:
+            async with asyncio.timeout(REACH_S):
+                return (await self.peers.probe(address, PeersCall())).server_id == server_id
+        except (RegistryError, TimeoutError):
+            return False
 
 
 def judge(report: AutopilotReport, stopping: ServerHealth) -> Verdict:

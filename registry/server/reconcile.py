@@ -26,12 +26,12 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.membership.agent_tags import CLIENT_ROLE, OUTDATED_TAG, is_client
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange, Remove, find_server
 from registry.raft.messages import Configuration
+from registry.server.consensus import ClusterConsensus
 from registry.server.members import (
     MemberPool,
     ServerMember,
@@ -47,14 +47,12 @@ from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import fold, get_check, get_node, get_service
 from registry.state.level import FEATURE_LEVEL, state_level
 from registry.state.machine import StateMachine
+from registry.state.topics import ALL
 from registry.storage.store import Reader
 from registry.tasks import is_set_within
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 from registry.values.members import Member, MemberStatus
 from registry.values.recorder import NullRecorder, Recorder, timed
-
-if TYPE_CHECKING:
-    from registry.server.consensus import ClusterConsensus
 
 logger = logging.getLogger("registry.server.reconcile")
 
@@ -298,11 +296,11 @@ class Reconciler:
     #: Raises `NotLeader` once this server does not lead.
     propose: WriteCommand
     consensus: ClusterConsensus
-    pool: Callable[[], MemberPool]
+    pool: MemberPool
     #: Called after each new learner: dead servers may now go (R-63).
-    on_server_added: Callable[[], None] = lambda: None
+    on_server_added: Callable[[], None]
     #: Returns why a gossip claim is not accepted; see `registry.server.rpc.confirmation`.
-    change_error: Callable[[ConfigChange], str | None] = lambda change: None
+    change_error: Callable[[ConfigChange], str | None]
     interval_s: float = PASS_INTERVAL_S
     retry_s: float = RETRY_S
     monotonic: Callable[[], float] = time.monotonic
@@ -350,6 +348,13 @@ class Reconciler:
         finally:
             self._is_running = False
 
+    async def follow_restores(self) -> None:
+        """Request a pass after each restore of the state, until cancelled."""
+        while True:
+            with self.machine.topics.waiting((ALL,)) as restored:
+                await restored.event.wait()
+            self.request_pass()
+
     async def _handle_events(self, until: float) -> None:
         """Handle events until the next pass is due. If one fails, the next pass comes sooner."""
         loop = asyncio.get_running_loop()
@@ -371,7 +376,7 @@ class Reconciler:
         self._is_pass_due = False
         with timed(self.recorder, "leader.barrier"):
             await self.consensus.barrier()
-        members = self.pool().members()
+        members = self.pool.members()
         is_done = True
         for position, member in enumerate(members):
             if position % _MEMBERS_AT_ONCE == 0:
@@ -385,7 +390,7 @@ class Reconciler:
         A new leader's pool may not have found the other members yet, and their sessions and locks
         must survive that.
         """
-        members = self.pool().members()
+        members = self.pool.members()
         # In the background, because it reads every node of the catalog.
         unknown = await read_on_snapshot(
             self.machine.snapshot(), lambda reader: strays(reader, members)
@@ -421,9 +426,7 @@ class Reconciler:
         server = server_of(member)
         if server is None or not self._may_concern_raft(server):
             return True
-        change = raft_change(
-            member, self.pool().members(), self.consensus.configuration, self.facts
-        )
+        change = raft_change(member, self.pool.members(), self.consensus.configuration, self.facts)
         if change is None or (isinstance(change, AddLearner) and self._keeps_out(server)):
             return True
         if reason := self.change_error(change):

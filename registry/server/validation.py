@@ -10,6 +10,7 @@ this is replicated: the log contains only the accepted writes.
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
@@ -43,6 +44,13 @@ _VERBS: dict[type[Command], str] = {
     KvDelete: "delete",
     KvDeleteCas: "delete-cas",
 }
+
+
+@dataclass(slots=True)
+class Validators:
+    """The validators of one server. A reload of plugins replaces them."""
+
+    active: Sequence[KvValidator]
 
 
 async def plugin_refusal(

@@ -76,7 +76,9 @@ class InstantBackend:
     def __init__(self, machine: StateMachine | None = None) -> None:
         self.machine = machine or StateMachine(MemoryStore())
         self._consensus = AlwaysLeader(self.machine)
-        self._reads = Reads(self.machine, self._consensus, hold_timeout_s=1.0)
+        self._reads = Reads(
+            self.machine, self._consensus, hold_timeout_s=1.0, access=None, has_own_checks=None
+        )
         #: The function that answers each type of call. Tests may replace them.
         self.answers: dict[type[Call[Any]], Callable[[Any], Any]] = {
             FactsCall: lambda call: ServerFacts("127.0.0.1:8300", ["127.0.0.1:8300"], 1, []),

@@ -39,10 +39,10 @@ async def all_apply(cluster: LocalCluster) -> None:
 
 async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster) -> None:
     leader, follower = await cluster.leader(), await cluster.follower()
-    rivals = (leader.server.propose(KvCas(key=b"new", index=0)) for _ in range(3))
+    rivals = (leader.server.proposer.propose(KvCas(key=b"new", index=0)) for _ in range(3))
     assert await asyncio.gather(*rivals) == [True, False, False]
     for call in (
-        lambda: follower.server.propose(KvSet(key=b"a")),
+        lambda: follower.server.proposer.propose(KvSet(key=b"a")),
         follower.driver.barrier,
         follower.driver.read_barrier,
     ):
@@ -60,7 +60,7 @@ async def test_proposals_are_applied_in_order_before_a_barrier(cluster: LocalClu
         await leader.driver.barrier()
         return await indexes(leader)
 
-    proposals = (leader.server.propose(KvSet(key=key)) for key in keys)
+    proposals = (leader.server.proposer.propose(KvSet(key=key)) for key in keys)
     *_, found = await asyncio.gather(*proposals, indexes_after_a_barrier())
     assert found == sorted(set(found))
     await all_apply(cluster)
@@ -92,7 +92,7 @@ async def test_a_paused_leader_is_fenced(cluster: LocalCluster) -> None:
             await new.server.write(KvSet(key=b"a", value=b"new"))
         assert old.driver.is_leader
         outcomes = await asyncio.gather(
-            old.server.propose(KvSet(key=b"a", value=b"old")),
+            old.server.proposer.propose(KvSet(key=b"a", value=b"old")),
             old.driver.read_barrier(),
             old.driver.read_barrier(consistent=True),
             return_exceptions=True,

@@ -2,8 +2,8 @@
 
 from mutations.rule import Rule, Seed
 from registry.dns.records import is_critical
-from registry.server.expiry import SessionTimers
-from registry.server.leader import LeaderDuties
+from registry.server.expiry import SessionExpiry, SessionTimers
+from registry.server.leader import Housekeeping
 from registry.server.reading.reads import Reads, is_fresh_enough
 from registry.server.rpc.forwarding import Forwarding
 from registry.state import kv, locks, sessions
@@ -83,22 +83,22 @@ STATE_RULES = {
     ),
     "pending-renewal": Rule(
         "an expiry follows an uncommitted renewal into the log",
-        [(LeaderDuties.observe, "self._restart_timer(command.id)", "pass")],
+        [(SessionExpiry.observe, "self._restart_timer(command.id)", "pass")],
         _LEADER + "test_a_session_is_not_due_while_its_renewal_waits_for_the_commit",
     ),
     "refused-expiry": Rule(
         "a session has no timer after the state has refused its expiry",
-        [(LeaderDuties._update_timers, "if result is False:", "if False:")],
+        [(SessionExpiry._update_timers, "if result is False:", "if False:")],
         _LEADER + "test_a_session_keeps_a_timer_if_its_expiry_is_refused",
     ),
     "restored-timers": Rule(
         "restored sessions never expire",
-        [(LeaderDuties._keep_timers, "(ALL,)", "()")],
+        [(SessionExpiry.keep_timers, "(ALL,)", "()")],
         _LEADER + "test_restored_sessions_get_new_timers",
     ),
     "reaping": Rule(
         "the leader never removes tombstones",
-        [(LeaderDuties._reap, "due_ms <= now_ms", "False")],
+        [(Housekeeping.reap, "due_ms <= now_ms", "False")],
         _LEADER + "test_a_leader_removes_expired_tombstones",
     ),
     "forward-once": Rule(

@@ -96,12 +96,12 @@ def test_a_former_secondary_datacenter_allows_no_bootstrap() -> None:
 async def test_forged_gossip_cannot_prevent_a_revocation(servers: list[Any]) -> None:
     async with guarded_agent() as agent:
         stolen, server = await agent.issue('operator = "read"'), servers[0]
-        (real,) = server.pool.members()
+        (real,) = server.members.pool.members()
         tags = {name: value for name, value in real.tags.items() if name != "ft_level"}
         forged = replace(real, tags=tags)
-        server.pool.members = lambda: [forged]
+        server.members.pool.members = lambda: [forged]
         server.member_changed(forged)
-        assert server.server_members()[0].feature_level == 0
+        assert server.members.servers()[0].feature_level == 0
         await agent.ok(f"DELETE acl/token/{stolen.accessor}")
 
 
@@ -117,5 +117,5 @@ async def test_requests_for_the_primary_do_not_hold_up_revocations(
     monkeypatch.setattr(secondary, "_RELAYED_MAX", 0)
     async with guarded_agent(None, ALONE, tmp_path, primary_datacenter="far"):
         await until(has_tried)
-        await servers[0].secondary.grants.refresh("a token")
+        await servers[0].read_router.here.grants.refresh("a token")
     assert f"acl write: error={NoPath()}" in caplog.text

@@ -54,7 +54,7 @@ class FakeGossip:
 
 def attach(server: Server, pool: MemberPool) -> None:
     """Let a server of `server_without_agent` find the members of `pool`."""
-    gossip = server.pool
+    gossip = server.members.pool
     assert isinstance(gossip, FakeGossip)
     gossip.pool = pool
     for member in pool.members():

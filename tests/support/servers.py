@@ -110,7 +110,7 @@ class LocalServer:
         )
         self.network, self.driver = server.network, server.driver
         # There is no gossip, but the server still knows the versions of the others.
-        vars(server)["server_members"] = lambda: _configured_servers(server.driver.configuration)
+        vars(server.members)["servers"] = lambda: _configured_servers(server.driver.configuration)
 
     async def _open_log(self, engine: str, name: str) -> ExternalLog:
         return self.engines[engine].open(name)

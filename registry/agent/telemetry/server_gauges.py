@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
 from registry.errors import RegistryError, StorageError
+from registry.server.consensus import log_status
 from registry.server.members import server_of
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.rpc.calls import ClusterHealth, HealthCall
@@ -44,8 +45,8 @@ class ServerGauges:
         metrics.gauge("raft.last_index", driver.last_index)
         metrics.gauge("raft.applied_index", driver.applied_index)
         metrics.gauge("rpc.queries_blocking", server.reads.blocking)
-        metrics.gauge("session_ttl.active", len(server.duties.timers) if driver.is_leader else 0)
-        log = server.log_status()
+        metrics.gauge("session_ttl.active", len(server.sessions.timers) if driver.is_leader else 0)
+        log = log_status(driver)
         # Also after the return to Raft, because a gauge keeps its last value.
         if log.is_on_engine or driver.configuration.segment.number:
             metrics.gauge("log_engine.in_use", float(log.is_on_engine))
@@ -57,7 +58,7 @@ class ServerGauges:
         """A follower shows what its leader says. Without a leader, the cluster is not healthy."""
         driver, health = self._server.driver, None
         if driver.is_leader:
-            report = self._server.duties.autopilot.report()
+            report = self._server.autopilot.report()
             health = ClusterHealth(report.healthy, report.failure_tolerance)
         elif not driver.leader_id:
             health = ClusterHealth(healthy=False, failure_tolerance=0)
@@ -70,16 +71,20 @@ class ServerGauges:
     async def _ask_leader(self) -> None:
         server, leader = self._server, self._server.driver.leader_id
         reported = None
-        if not server.driver.is_leader and (address := server.address_of(leader)):
+        if not server.driver.is_leader and (address := server.peers.address_of(leader)):
             try:
                 async with asyncio.timeout(WAIT_S):
-                    reported = leader, await server.ask_at(address, HealthCall())
+                    reported = leader, await server.peers.ask_at(address, HealthCall())
             except (RegistryError, TimeoutError):
                 reported = None
         self._reported = reported
 
     def _set_members(self, metrics: Metrics) -> None:
-        alive = [each for each in self._server.pool.members() if each.status is MemberStatus.ALIVE]
+        alive = [
+            each
+            for each in self._server.members.pool.members()
+            if each.status is MemberStatus.ALIVE
+        ]
         servers = sum(server_of(member) is not None for member in alive)
         metrics.gauge("members.servers", servers, datacenter=self._datacenter)
         metrics.gauge("members.clients", len(alive) - servers, datacenter=self._datacenter)
@@ -91,7 +96,7 @@ class ServerGauges:
         try:
             usage, keys, entries = await read_on_snapshot(machine.snapshot(), _count_state)
         except StorageError as error:
-            self._server.on_failure(error)
+            self._server.reads.failures.publish(error)
             return
         self._counted_index = index
         for name, value in (

@@ -9,17 +9,17 @@ from __future__ import annotations
 import math
 import time
 import zlib
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.acl.rights import NO_RIGHTS, Rights
 from registry.errors import TokenNotFound
-from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
+from registry.server.access.observer import RightsObserver
+from registry.server.secrets.keeper import SecretKeeper
+from registry.state.acl.grants import RIGHTS_TOPIC, Grant, rights_of
 from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.machine import StateMachine
@@ -28,9 +28,6 @@ from registry.state.recent_queries import ChangedAfter
 from registry.state.search import KvSearch
 from registry.state.topics import ALL, Topic
 from registry.values.bounded_dict import BoundedDict
-
-if TYPE_CHECKING:
-    from registry.server.access.observer import RightsObserver
 
 #: Tokens whose rights are kept; the oldest is dropped. Unknown tokens are never kept.
 TOKENS_MAX: Final = 8192
@@ -57,14 +54,37 @@ class Clearance:
 _UNKNOWN: Final = Clearance(NO_RIGHTS)
 
 
+class GrantSource(Protocol):
+    """Finds the grant of a token: in the state, or in the primary datacenter."""
+
+    #: Whether `find` may miss a valid token unless `prepare` is awaited first.
+    needs_preparation: bool
+    #: A waiting read checks its token again after this time.
+    recheck_s: float
+
+    def find(self, token: str) -> Grant | None: ...
+
+    async def prepare(self, token: str, is_open: bool) -> bool:
+        """Return whether the grant may have changed without a change of the state.
+
+        `is_open` means that the request needs no valid token.
+        """
+
+
 class Gate:
     """The gate of one server with access control."""
 
     def __init__(
-        self, machine: StateMachine, *, datacenter: str, default_policy: str, key_list_policy: bool
+        self,
+        machine: StateMachine,
+        grants: GrantSource,
+        observer: RightsObserver | None,
+        *,
+        datacenter: str,
+        default_policy: str,
+        key_list_policy: bool,
     ) -> None:
-        from registry.server.secrets.keeper import SecretKeeper  # not needed without a gate
-
+        self._grants = grants
         self._reader = machine.reader
         self._datacenter = datacenter
         self._default_policy = default_policy
@@ -72,19 +92,10 @@ class Gate:
         self._known = BoundedDict[str, Clearance](TOKENS_MAX)
         self._version = 0
         #: None unless this server records the use of rights.
-        self.observer: RightsObserver | None = None
-        self.secrets = SecretKeeper(machine)
-        # `registry.server.acl` sets the next three if the state may lack a valid token.
-        self.find_grant: Callable[[str], Grant | None] = partial(grant_of, machine.reader)
-        #: To be awaited before `clearance`, with the same arguments.
-        self.prepare: Callable[[str, bool], Awaitable[None]] | None = None
-        #: A waiting read checks its token again after this time.
-        self.recheck_s = math.inf
-        machine.topics.listen(self._note_changes)
-
-    def observe_with(self, observer: RightsObserver) -> None:
         self.observer = observer
-        self._known.clear()
+        self.secrets = SecretKeeper(machine)
+        self.recheck_s = grants.recheck_s
+        machine.topics.listen(self._note_changes)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:
         if RIGHTS_TOPIC in topics or ALL in topics:
@@ -101,21 +112,26 @@ class Gate:
             return _UNKNOWN
         raise TokenNotFound
 
-    def forget(self, token: str) -> None:
-        """Make the next request of a token find its grant again."""
-        if known := self._known.get(token):
+    @property
+    def needs_preparation(self) -> bool:
+        """Whether `prepare` has anything to do."""
+        return self._grants.needs_preparation
+
+    async def prepare(self, token: str, ignores_token: bool) -> None:
+        """To be awaited before `clearance`, with the same arguments."""
+        may_differ = self.needs_preparation and await self._grants.prepare(token, ignores_token)
+        if may_differ and (known := self._known.get(token)):
             known.version = -1
 
     async def prepare_read(self, query: Query, token: str) -> None:
         """`prepare` for the token that `admit` will use."""
         if type(query) is ExecuteQuery:
             token = query.captured_token(self._reader) or token
-        if self.prepare is not None:
-            await self.prepare(token, query.ignores_token)
+        await self.prepare(token, query.ignores_token)
 
     def _look_up(self, token: str) -> Clearance | None:
         known = self._known.pop(token, None)
-        grant = self.find_grant(token)
+        grant = self._grants.find(token)
         if grant is None:
             return None
         if known is None or known.grant != grant:

@@ -7,19 +7,21 @@ Agents report the decisions of their own gate to any server.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import Final
 
 import msgspec
 
 from registry.acl.rights import Rights
 from registry.errors import Need, RegistryError, Rejected
-from registry.server.rpc.calls import Call, with_token
+from registry.server.access.observer import RightsObserver
+from registry.server.consensus import ClusterConsensus
+from registry.server.members import Members
+from registry.server.rpc.calls import Call, CallHandlers
+from registry.server.rpc.peers import Peers
 from registry.state.access import needs
 from registry.storage.store import Reader
 from registry.values.acl import TokenUsage
-
-if TYPE_CHECKING:
-    from registry.server.server import Server
 
 #: Time limit for the answer of each server.
 SERVER_TIMEOUT_S: Final = 3.0
@@ -71,31 +73,48 @@ class ReportUsageCall(Call[None], frozen=True, array_like=True):
         rights.record(self.used)
 
 
-async def acknowledge(server: Server, call: ReportUsageCall) -> None:
-    """The gate has already recorded the report."""
+@dataclass(frozen=True, slots=True)
+class UsageHandlers:
+    """Answers these calls on one server."""
 
+    consensus: ClusterConsensus
+    members: Members
+    peers: Peers
+    #: None unless this server records the use of rights.
+    observer: RightsObserver | None
 
-async def own_usage(server: Server, call: UsageCall) -> TokenUsage:
-    if server.gate is None or server.gate.observer is None:
-        raise Rejected(NOT_RECORDING)
-    return server.gate.observer.usage.of(call.accessor)
+    def handlers(self) -> CallHandlers:
+        return {
+            UsageCall: self._own_usage,
+            GatherUsageCall: self._gather_usage,
+            ReportUsageCall: self._acknowledge,
+        }
 
+    async def _acknowledge(self, call: ReportUsageCall) -> None:
+        """The gate has already recorded the report."""
 
-async def gather_usage(server: Server, call: GatherUsageCall) -> list[ServerUsage]:
-    names = server.server_names()
-    question = UsageCall(call.accessor)
+    async def _own_usage(self, call: UsageCall) -> TokenUsage:
+        if self.observer is None:
+            raise Rejected(NOT_RECORDING)
+        return self.observer.usage.of(call.accessor)
 
-    async def ask(server_id: str) -> ServerUsage:
-        name = names.get(server_id, server_id)
-        try:
-            if server_id == server.driver.server_id:
-                return ServerUsage(name, await own_usage(server, question))
-            async with asyncio.timeout(SERVER_TIMEOUT_S):
-                connection = await server.network.pool.connect(server.address_of(server_id))
-                return ServerUsage(name, await question.send(with_token(connection, call.token)))
-        except (RegistryError, TimeoutError) as problem:
-            return ServerUsage(name, error=str(problem) or "it did not answer in time")
+    async def _gather_usage(self, call: GatherUsageCall) -> list[ServerUsage]:
+        names = self.members.server_names()
+        question = UsageCall(call.accessor)
 
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(ask(each.id)) for each in server.driver.configuration.servers]
-    return sorted((task.result() for task in tasks), key=lambda each: each.node)
+        async def ask(server_id: str) -> ServerUsage:
+            name = names.get(server_id, server_id)
+            try:
+                if server_id == self.consensus.server_id:
+                    return ServerUsage(name, await self._own_usage(question))
+                async with asyncio.timeout(SERVER_TIMEOUT_S):
+                    address = self.peers.address_of(server_id)
+                    return ServerUsage(name, await self.peers.ask_at(address, question, call.token))
+            except (RegistryError, TimeoutError) as error:
+                return ServerUsage(name, error=str(error) or "it did not answer in time")
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [
+                group.create_task(ask(each.id)) for each in self.consensus.configuration.servers
+            ]
+        return sorted((task.result() for task in tasks), key=lambda each: each.node)

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import Any, Final, Protocol, get_args
 
 from msgspec.structs import replace
 
+from registry.acl.rights import Rights
 from registry.errors import NotLeader
-from registry.server.validation import plugin_refusal
+from registry.server.access.gate import Clearance, Gate
+from registry.server.consensus import Consensus
+from registry.server.host import ReplicatedState
+from registry.server.proposals import WritePreparation
+from registry.server.validation import Validators, plugin_refusal
 from registry.state.access.rechecked import OVERTAKEN, CheckedRights, Contested
-from registry.state.base import Command, ReadOptions
+from registry.state.base import Command, ReadOptions, Refused
 from registry.state.txn import Txn, TxnOutcome, carries_secret
-
-if TYPE_CHECKING:
-    from registry.server.access.gate import Gate
-    from registry.server.server import Server
 
 #: How often a command is checked and proposed while other writes keep changing the owners.
 _ATTEMPTS: Final = range(3)
@@ -23,43 +26,75 @@ _ATTEMPTS: Final = range(3)
 _CONTESTED: Final = frozenset(get_args(Contested))
 
 
-async def propose_checked(server: Server, gate: Gate, command: Command, token: str) -> Any:
-    """Propose a command if the token allows it. Raises `PermissionDenied`, `NotLeader`."""
-    driver, reader = server.driver, server.machine.reader
-    if not driver.try_lease_read():
-        if not driver.is_leader:
-            raise NotLeader(driver.leader_id)
-        await server.reads.admit(ReadOptions())  # a new leader may not have applied a revocation
-    if server.secondary is not None and server.secondary.is_for_primary(command):
-        return await server.secondary.primary.write(command, token)
-    if gate.prepare is not None:
+class Primary(Protocol):
+    """The primary datacenter, as a server of another one sees it."""
+
+    def is_for_primary(self, command: Command) -> bool: ...
+    async def write_in_primary(self, command: Command, token: str) -> Any: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckedWrites:
+    """Implements `registry.server.routing.LocalWrites`."""
+
+    consensus: Consensus
+    state: ReplicatedState
+    gate: Gate
+    validators: Validators
+    preparation: WritePreparation
+    #: None in the primary datacenter.
+    primary: Primary | None
+
+    async def early_refusal(self, command: Command) -> Refused | None:
+        """None: a plugin must not see a write before the leader has checked its token."""
+        return None
+
+    async def write(self, command: Command, token: str) -> Any:
+        """Propose a command if the token allows it. Raises `PermissionDenied`, `NotLeader`."""
+        gate = self.gate
+        if not self.consensus.try_lease_read():
+            if not self.consensus.is_leader:
+                raise NotLeader(self.consensus.leader_id)
+            await self.state.admit(ReadOptions())  # a new leader may not have applied a revocation
+        if self.primary is not None and self.primary.is_for_primary(command):
+            return await self.primary.write_in_primary(command, token)
         await gate.prepare(token, command.ignores_token)
-    clearance = gate.clearance(token, command.ignores_token)
-    rights, sent = clearance.rights, command.origin
-    command = replace(
-        command, origin=replace(sent, accessor=rights.accessor) if sent else clearance.origin
-    )
-    if server.validators:
-        command.authorize(rights, reader)  # a plugin must not see or answer a denied write
-        secret_keys = gate.secrets.secret_keys(command)
-        if refused := await plugin_refusal(server.validators, command, secret_keys):
-            return refused
-        rights = gate.clearance(token, command.ignores_token).rights
-    secrets = gate.secrets
-    for _ in _ATTEMPTS:
+        clearance = gate.clearance(token, command.ignores_token)
+        rights, command = clearance.rights, _with_origin(command, clearance)
+        if self.validators.active:
+            if refused := await self._plugin_refusal(command, rights):
+                return refused
+            rights = gate.clearance(token, command.ignores_token).rights
+        for _ in _ATTEMPTS:
+            result = await self._propose(command, rights)
+            if result is not OVERTAKEN:
+                break
+        result = command.visible(rights, result)
+        if gate.secrets.is_needed and isinstance(result, TxnOutcome):
+            return await gate.secrets.shown_outcome(result, rights)
+        return result
+
+    async def _plugin_refusal(self, command: Command, rights: Rights) -> Refused | None:
+        # A plugin must not see or answer a denied write.
+        command.authorize(rights, self.state.machine.reader)
+        secret_keys = self.gate.secrets.secret_keys(command)
+        return await plugin_refusal(self.validators.active, command, secret_keys)
+
+    def _propose(self, command: Command, rights: Rights) -> Awaitable[Any]:
+        """Authorize a command, encrypt its secrets, and propose it once."""
         checked = CheckedRights(rights) if type(command) in _CONTESTED else None
-        command.authorize(checked or rights, reader)
+        command.authorize(checked or rights, self.state.machine.reader)
         # A command that needs no right now may need one in `apply`, unless it only writes keys.
         writes = checked.writes if checked else None
         if not writes and type(command) is Txn:
             writes = None
+        secrets, propose = self.gate.secrets, partial(self.preparation.propose, checked=writes)
         if (secrets.is_needed or carries_secret(command)) and secrets.secret_keys(command):
-            result = await secrets.propose(command, rights, partial(server.propose, checked=writes))
-        else:
-            result = await server.propose(command, writes)
-        if result is not OVERTAKEN:
-            break
-    result = command.visible(rights, result)
-    if secrets.is_needed and isinstance(result, TxnOutcome):
-        return await secrets.shown_outcome(result, rights)
-    return result
+            return secrets.propose(command, rights, propose)
+        return propose(command)
+
+
+def _with_origin(command: Command, clearance: Clearance) -> Command:
+    """The command with the accessor of its token, whatever accessor the caller has sent."""
+    sent, accessor = command.origin, clearance.rights.accessor
+    return replace(command, origin=replace(sent, accessor=accessor) if sent else clearance.origin)

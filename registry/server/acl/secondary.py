@@ -7,20 +7,24 @@ token, and the primary decides. Local tokens stay here.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from registry.errors import Overloaded, RegistryError, Rejected, Unavailable
+from registry.server.access.gate import Gate
 from registry.server.acl.primary_grants import TIMEOUT_S, PrimaryGrants
 from registry.server.acl.primary_identity import PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.reading.long_reads import answer_on_snapshot
-from registry.server.rpc.calls import RelayCall
+from registry.server.reading.reads import Reads
+from registry.server.restores import WriteCommand
+from registry.server.rpc.calls import AclBootstrapCall, RelayCall
 from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.policies import GetPolicy, GetRole
 from registry.state.acl.tables import AclCommand, AclQuery
@@ -32,11 +36,8 @@ from registry.state.acl.tokens import (
     GetToken,
 )
 from registry.state.base import Command, Query, ReadOptions, ReadResult
+from registry.state.machine import StateMachine
 from registry.values.acl import Token
-
-if TYPE_CHECKING:
-    from registry.server.access.gate import Gate
-    from registry.server.server import Server
 
 #: The shortest time between two checks of a waiting read's token in the primary.
 _RECHECK_S_MIN: Final = 1.0
@@ -47,55 +48,112 @@ _SINGLE_OBJECTS: Final = (GetToken, GetExpandedToken, GetOwnToken, GetPolicy, Ge
 
 
 class SecondaryAcl:
-    """Connects one server and its gate with the primary datacenter."""
+    """Connects one server with the primary datacenter.
 
-    def __init__(self, server: Server, gate: Gate, settings: AclSettings) -> None:
-        self._server, self._gate, self._settings = server, gate, settings
-        #: Returns the agent's current replication token.
-        self.replication_token: Callable[[], str] = lambda: ""
+    Implements `GrantSource` and `Primary` of `registry.server.access`.
+    """
+
+    def __init__(
+        self,
+        settings: AclSettings,
+        machine: StateMachine,
+        propose: WriteCommand,
+        relay: Callable[[RelayCall], Awaitable[bytes]],
+        replication_token: Callable[[], str],
+    ) -> None:
+        self._settings, self._machine, self._send = settings, machine, relay
+        self.needs_preparation = True
+        self.recheck_s = max(settings.ttl_s, _RECHECK_S_MIN)
         self.primary = RemoteBackend(settings.primary, self._relay)
         self._relayed = 0
         # Lookups and replication limit themselves. Requests of clients must not displace them.
-        self._reserved = RemoteBackend(settings.primary, server.datacenters.relay)
+        self._reserved = RemoteBackend(settings.primary, relay)
         self._identity = PrimaryIdentity(
             settings.primary,
             self._reserved.read,
-            server.machine.reader,
-            server.propose,
+            machine.reader,
+            propose,
             settings.data_dir,
         )
-        self.grants = PrimaryGrants(settings, server.machine, self._ask_primary)
+        self.grants = PrimaryGrants(settings, machine, self._ask_primary)
         self.replication = AclReplication(
             settings.primary,
-            lambda query, options: self._reserved.read(query, options, self.replication_token()),
+            lambda query, options: self._reserved.read(query, options, replication_token()),
             self._read_unchecked,
-            server.propose,
+            propose,
             self._identity,
             with_tokens=settings.replicates_tokens,
         )
-        gate.find_grant, gate.prepare = self.grants.find, self._prepare
-        gate.recheck_s = max(settings.ttl_s, _RECHECK_S_MIN)
 
     def is_for_primary(self, command: Command) -> bool:
         """Whether the command must go to the primary. Raises `Rejected` if it can go nowhere."""
         if isinstance(command, CreateToken) and command.token.local:
             self.validate_local_tokens()
-        return isinstance(command, AclCommand) and command.is_global(self._server.machine.reader)
+        return isinstance(command, AclCommand) and command.is_global(self._machine.reader)
+
+    async def write_in_primary(self, command: Command, token: str) -> Any:
+        return await self.primary.write(command, token)
+
+    async def bootstrap(self, call: AclBootstrapCall) -> Token:
+        return await self.primary.ask(AclBootstrapCall(bootstrap_secret=call.bootstrap_secret))
 
     def validate_local_tokens(self) -> None:
         """Without replication, the primary lists the tokens, so local ones would be invisible."""
         if not self._settings.replicates_tokens:
             raise Rejected("Local tokens are disabled: set acl.enable_token_replication")
 
+    def find(self, token: str) -> Grant | None:
+        return self.grants.find(token)
+
+    async def prepare(self, token: str, is_open: bool) -> bool:
+        if self.grants.is_stored(token):
+            return False
+        # Open calls form the cluster. They must not wait for another datacenter.
+        await self.grants.refresh(token, waits=bool(token) or not is_open)
+        return True
+
+    async def _relay(self, call: RelayCall) -> bytes:
+        if self._relayed >= _RELAYED_MAX:
+            raise Overloaded(
+                "too many requests wait for the primary datacenter; if this lasts, check that "
+                "all servers have the same primary_datacenter"
+            )
+        self._relayed += 1
+        try:
+            return await self._send(call)
+        finally:
+            self._relayed -= 1
+
+    async def _ask_primary(self, secret: str) -> Grant | None:
+        answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
+        await self._identity.validate()  # another primary counts as one that is down
+        grant: Grant | None = answer.value
+        return grant
+
+    async def _read_unchecked(self, query: Query, options: ReadOptions) -> ReadResult:
+        snapshot = self._machine.snapshot()
+        index, value = await answer_on_snapshot(query, snapshot, takes_pages=False)
+        return ReadResult(index=index, value=value)
+
+
+@dataclass(frozen=True, slots=True)
+class SecondaryReads:
+    """Implements `registry.server.routing.LocalReads`."""
+
+    reads: Reads
+    gate: Gate
+    grants: PrimaryGrants
+    primary: RemoteBackend
+
     async def read(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
         """Like `Reads.read`, but the primary answers about tokens that this server lacks."""
         if isinstance(query, ResolveToken):
-            await self._server.reads.admit(options)
+            await self.reads.admit(options)
             if not self.grants.is_stored(query.secret):
                 return await self._resolve(query.secret, options)
         elif isinstance(query, AclQuery) and query.reads_tokens and not self.grants.is_stored(""):
             return await self.primary.read(query, options, token)
-        result = await self._server.reads.read(query, options, token)
+        result = await self.reads.read(query, options, token)
         if result.value is None and isinstance(query, _SINGLE_OBJECTS) and options.mode != "stale":
             return await self._with_new_object(result, query, token)
         return result
@@ -113,39 +171,10 @@ class SecondaryAcl:
     async def _resolve(self, secret: str, options: ReadOptions) -> ReadResult:
         """The answer has no index of this datacenter, so a blocking read returns after the TTL."""
         if options.min_index == 1:
-            await asyncio.sleep(min(options.wait_ms / 1000, self._gate.recheck_s))
+            await asyncio.sleep(min(options.wait_ms / 1000, self.gate.recheck_s))
         await self.grants.refresh(secret)
         grant = self.grants.find(secret)
         if grant is not None and grant.down_policy:
             # The agent applies its own down policy, and does not keep that as an answer.
             raise Unavailable("the primary datacenter does not answer")
-        return ReadResult(index=1, value=self._gate.for_agent(grant))
-
-    async def _prepare(self, token: str, is_open: bool) -> None:
-        if not self.grants.is_stored(token):
-            # Open calls form the cluster. They must not wait for another datacenter.
-            await self.grants.refresh(token, waits=bool(token) or not is_open)
-            self._gate.forget(token)
-
-    async def _relay(self, call: RelayCall) -> bytes:
-        if self._relayed >= _RELAYED_MAX:
-            raise Overloaded(
-                "too many requests wait for the primary datacenter; if this lasts, check that "
-                "all servers have the same primary_datacenter"
-            )
-        self._relayed += 1
-        try:
-            return await self._server.datacenters.relay(call)
-        finally:
-            self._relayed -= 1
-
-    async def _ask_primary(self, secret: str) -> Grant | None:
-        answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
-        await self._identity.validate()  # another primary counts as one that is down
-        grant: Grant | None = answer.value
-        return grant
-
-    async def _read_unchecked(self, query: Query, options: ReadOptions) -> ReadResult:
-        snapshot = self._server.machine.snapshot()
-        index, value = await answer_on_snapshot(query, snapshot, takes_pages=False)
-        return ReadResult(index=index, value=value)
+        return ReadResult(index=1, value=self.gate.for_agent(grant))

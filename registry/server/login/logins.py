@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -12,12 +12,14 @@ from msgspec.structs import replace
 from registry.background import in_background
 from registry.errors import Overloaded, PermissionDenied, Rejected, TokenNotFound, TooLarge
 from registry.hooks import LoginClaims, LoginRefused, LoginType
+from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.login.bindings import (
     bound_token,
     matching_rules,
     name_format_error,
     rule_error,
 )
+from registry.server.proposals import Preparations
 from registry.server.rpc.calls import LoginCall
 from registry.state.acl.login import (
     CompleteLogin,
@@ -32,9 +34,6 @@ from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
 from registry.values.login import AclAuthMethod
 
-if TYPE_CHECKING:
-    from registry.server.server import Server
-
 #: The limits for anonymous clients: the length of a bearer token and of the description with its
 #: metadata, and the logins that one auth method verifies at the same time.
 BEARER_LENGTH_MAX: Final = 64 << 10
@@ -42,35 +41,49 @@ DESCRIPTION_LENGTH_MAX: Final = 8 << 10
 VERIFYING_MAX: Final = 256
 
 
+class Secondary(Protocol):
+    """The access control of a datacenter that is not the primary."""
+
+    def validate_local_tokens(self) -> None: ...
+
+
 class Logins:
     """Exists on servers with access control."""
 
-    def __init__(self, server: Server, types: Sequence[LoginType]) -> None:
-        self._server = server
-        #: Replaced when plugins change.
-        self.types = types
+    def __init__(
+        self,
+        state: ReplicatedState,
+        types: Sequence[LoginType],
+        datacenter: str,
+        secondary: Secondary | None,
+    ) -> None:
+        self._state, self._datacenter, self._secondary = state, datacenter, secondary
+        self._types = types
         self._verifying = Counter[str]()
+
+    def use_plugins(self, plugins: ServerPlugins) -> None:
+        self._types = plugins.login_types
 
     async def login(self, call: LoginCall) -> Token:
         """Verify a bearer token and create its ACL token. Raises `Rejected` and `NotLeader`."""
-        server, description = self._server, _description(call.meta)
+        state, description = self._state, _description(call.meta)
         if len(call.bearer_token) > BEARER_LENGTH_MAX or len(description) > DESCRIPTION_LENGTH_MAX:
             raise TooLarge("BearerToken or Meta is too large")
-        await server.reads.admit(ReadOptions())
-        method = find_method(server.machine.reader, call.auth_method)
+        await state.admit(ReadOptions())
+        method = find_method(state.machine.reader, call.auth_method)
         if method is None:
             raise TokenNotFound
         self._validate_locality(method)
         claims = await self._verified(method, call.bearer_token)
-        _, stored = ListBindingRules(auth_method=method.name).run(server.machine.reader)
+        _, stored = ListBindingRules(auth_method=method.name).run(state.machine.reader)
         rules = await in_background(
             lambda pace: matching_rules(pace.through(stored, items_per_look=1), method, claims)
         )
         if not rules:
             raise PermissionDenied
-        token = bound_token(rules, method, claims, server.settings.facts.datacenter)
+        token = bound_token(rules, method, claims, self._datacenter)
         token = replace(token, description=description)
-        result: Token | Refused = await server.propose(
+        result: Token | Refused = await state.propose(
             CompleteLogin(token=token, method_index=method.modify_index, rules=rules)
         )
         if isinstance(result, Refused):
@@ -89,32 +102,41 @@ class Logins:
             self._verifying -= Counter([method.name])  # also removes a count of zero
         return claims
 
-    async def prepared(self, command: Command) -> Command:
-        """The command to propose in place of an authorized one. Raises `Rejected` if invalid."""
-        if not isinstance(command, SetAuthMethod | SetBindingRule | DeleteAuthMethod):
-            return command
-        await self._server.reads.admit(ReadOptions())  # a new leader may lack recent methods
-        if isinstance(command, SetAuthMethod):
-            method = _accepted(command.outcome(self._server.machine.reader))
-            self._validate_locality(method)
-            if error := name_format_error(method, await self._value_names(method)):
-                raise _invalid(error)
-            return replace(command, method=method)
-        if isinstance(command, SetBindingRule):
-            method = _accepted(command.owner(self._server.machine.reader))
-            names = await self._value_names(method)
-            if error := await in_background(lambda pace: rule_error(command.rule, method, names)):
-                raise Rejected(error)
-            return command
-        step = ShrinkAuthMethod(name=command.name, only_local=self._server.secondary is not None)
-        while await self._server.propose(step) is True:
+    def preparations(self) -> Preparations:
+        """These raise `Rejected` for an invalid command."""
+        return {
+            SetAuthMethod: self._prepare_method,
+            SetBindingRule: self._prepare_rule,
+            DeleteAuthMethod: self._prepare_deletion,
+        }
+
+    async def _prepare_method(self, command: SetAuthMethod) -> Command:
+        await self._state.admit(ReadOptions())  # a new leader may lack recent methods
+        method = _accepted(command.outcome(self._state.machine.reader))
+        self._validate_locality(method)
+        if error := name_format_error(method, await self._value_names(method)):
+            raise _invalid(error)
+        return replace(command, method=method)
+
+    async def _prepare_rule(self, command: SetBindingRule) -> Command:
+        await self._state.admit(ReadOptions())
+        method = _accepted(command.owner(self._state.machine.reader))
+        names = await self._value_names(method)
+        if error := await in_background(lambda pace: rule_error(command.rule, method, names)):
+            raise Rejected(error)
+        return command
+
+    async def _prepare_deletion(self, command: DeleteAuthMethod) -> Command:
+        await self._state.admit(ReadOptions())
+        step = ShrinkAuthMethod(name=command.name, only_local=self._secondary is not None)
+        while await self._state.propose(step) is True:
             pass
         return replace(command, only_local=step.only_local)
 
     def _validate_locality(self, method: AclAuthMethod) -> None:
-        if self._server.secondary is None:
+        if self._secondary is None:
             return
-        self._server.secondary.validate_local_tokens()
+        self._secondary.validate_local_tokens()
         if method.token_locality == "global":
             raise _invalid("TokenLocality 'global' can only be used in the primary datacenter")
 
@@ -125,7 +147,7 @@ class Logins:
             raise _invalid(str(problem)) from None
 
     def _type_of(self, method: AclAuthMethod) -> LoginType:
-        types = {kind.name: kind for kind in self.types}
+        types = {kind.name: kind for kind in self._types}
         if method.type not in types:
             raise _invalid(f"Type should be one of: [{' '.join(sorted(types))}]")
         return types[method.type]

@@ -6,19 +6,21 @@ If a check fails here, the request runs as an ordinary read, which waits, forwar
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from registry.errors import TokenNotFound
+from registry.server.access.gate import Gate
+from registry.server.consensus import ClusterConsensus
+from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.catalog.records import service_topic
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import REAPED_TOPIC, KvGet
+from registry.state.machine import StateMachine
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
-
-if TYPE_CHECKING:
-    from registry.server.server import Server
 
 _CATALOG: Final = tuple(map(table_topic, ("nodes", "services", "checks")))
 
@@ -53,10 +55,17 @@ def lasting_topics(query: Query) -> tuple[Topic, ...] | None:
 class AnswerSource:
     """The server from whose state the kept answers come."""
 
-    def __init__(self, server: Server) -> None:
-        self.machine, self.reads, self.count = server.machine, server.reads, server.count_query
-        self._gate = server.gate
-        self.begin_round = server.driver.begin_read
+    def __init__(
+        self,
+        machine: StateMachine,
+        consensus: ClusterConsensus,
+        reads: Reads,
+        gate: Gate | None,
+        count: Callable[[int], None],
+    ) -> None:
+        self.machine, self.reads, self.count = machine, reads, count
+        self._gate = gate
+        self.begin_round = consensus.begin_read
 
     def last_contact_ms(self, options: ReadOptions) -> int | None:
         """`X-Consul-LastContact` for a cached response, or None if none may be sent now."""
@@ -73,7 +82,7 @@ class AnswerSource:
         gate = self._gate
         if gate is None:
             return _UNCHECKED
-        if gate.observer is not None or gate.prepare is not None:
+        if gate.observer is not None or gate.needs_preparation:
             return None
         try:
             return gate.clearance(token)

@@ -7,9 +7,8 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -18,7 +17,9 @@ from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.access.filtering import filtered
+from registry.server.access.gate import Clearance, Gate
 from registry.server.access.mixed import OtherGates
+from registry.server.consensus import Consensus
 from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
 from registry.server.reading.searches import Searches
@@ -39,10 +40,7 @@ from registry.state.subjects import subject_index
 from registry.state.topics import Waiter
 from registry.tasks import is_set_within
 from registry.values import limits
-
-if TYPE_CHECKING:
-    from registry.server.access.gate import Clearance, Gate
-    from registry.server.consensus import Consensus
+from registry.values.publisher import Publisher
 
 #: After a reboot, how long reads of health wait until the catalog has the agent's own checks.
 OWN_CHECKS_WAIT_S = 2.0
@@ -63,10 +61,15 @@ class Reads:
         consensus: Consensus,
         *,
         hold_timeout_s: float,
-        access: Gate | None = None,
+        access: Gate | None,
         other_gates: OtherGates | None = None,
+        has_own_checks: asyncio.Event | None,
     ) -> None:
-        """`access` is None while access control is off. Only then `other_gates` matters."""
+        """`access` is None while access control is off. Only then `other_gates` matters.
+
+        `has_own_checks` is not set while the catalog has states of this node's checks from before a
+        reboot. It is None if there is no agent.
+        """
         self._access = access
         self._other_gates = other_gates if access is None else None
         self._machine = machine
@@ -76,13 +79,11 @@ class Reads:
         self._woken = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
-        #: Called when the store cannot be read: the server must then stop (R-8).
-        self.on_failure: Callable[[Exception], None] = lambda cause: None
+        #: The cause when the store cannot be read: the server must then stop (R-8).
+        self.failures = Publisher[Exception]()
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
-        #: Not set while the catalog has states of this node's checks from before a reboot.
-        self.has_own_checks = asyncio.Event()
-        self.has_own_checks.set()
+        self._has_own_checks = has_own_checks
 
     @cached_property
     def _searches(self) -> Searches:
@@ -171,12 +172,17 @@ class Reads:
         return result
 
     async def _answer(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
-        if not self.has_own_checks.is_set() and shows_checks(query.topics(self._machine.reader)):
+        own_checks = self._has_own_checks
+        if (
+            own_checks
+            and not own_checks.is_set()
+            and shows_checks(query.topics(self._machine.reader))
+        ):
             await self.admit(options)  # the agent cannot write before there is a leader
-            await is_set_within(self.has_own_checks, OWN_CHECKS_WAIT_S)
+            await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
-            if self._access is not None and self._access.prepare is not None:
+            if self._access is not None and self._access.needs_preparation:
                 await self._access.prepare_read(query, token)
             generation = self._machine.generation
             try:
@@ -189,7 +195,7 @@ class Reads:
                 if clearance and self._access and (secrets := self._access.secrets).is_needed:
                     found = found[0], await secrets.shown(query, found[1], clearance.rights)
             except StorageError as cause:
-                self.on_failure(cause)
+                self.failures.publish(cause)
                 raise
             if self._machine.generation == generation:
                 index, value = found

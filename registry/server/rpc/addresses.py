@@ -11,11 +11,12 @@ the same, whatever gossip says.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from registry.raft.messages import Configuration
 from registry.server.members import ServerMember, server_of
 from registry.values.members import Member, MemberStatus
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.server")
 
@@ -31,8 +32,8 @@ class AddressBook:
         # By server id, one address per open connection: a new one may open before the old one ends.
         self._connected: dict[str, list[str]] = {}
         self._reported: dict[str, list[str]] = {}  # by server id: names in the last logged conflict
-        #: Called with the id of a server whose address may have changed.
-        self.on_change: Callable[[str], None] = lambda server_id: None
+        #: The id of each server whose address may have changed.
+        self.changes = Publisher[str]()
 
     def address_of(self, server_id: str) -> str:
         """The address as "ip:port"; "" if the server is unknown."""
@@ -59,7 +60,7 @@ class AddressBook:
         if not self._connected[server_id]:
             del self._connected[server_id]
         if address != self.address_of(server_id):
-            self.on_change(server_id)
+            self.changes.publish(server_id)
 
     def member_changed(self, member: Member) -> None:
         """Update the addresses after a gossip member has changed."""
@@ -93,7 +94,7 @@ class AddressBook:
             self._reported[server_id] = names
         elif len(alive) <= 1:
             self._reported.pop(server_id, None)
-        self.on_change(server_id)
+        self.changes.publish(server_id)
 
     def _choose(self, server_id: str, claimants: Sequence[ServerMember]) -> ServerMember:
         """Choose the member that owns the id if several claim it.

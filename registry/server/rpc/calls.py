@@ -2,7 +2,7 @@
 
     report = await backend.ask(AutopilotCall())
 
-A new call needs a type here and a function in `registry.server.answers`. All that lies between is
+A new call needs a type here and a handler in `registry.server.build`. All that lies between is
 the same for all calls: a server answers itself or asks the leader, a client agent asks a server,
 and `registry.server.datacenters` asks a server of another datacenter.
 
@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import time
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from types import NoneType
 from typing import IO, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar, get_args
@@ -152,6 +153,10 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
     def from_body(cls, body: bytes) -> Self:
         """Decode a call. Raises `RemoteProtocolError` if it is malformed."""
         return decode(body, cls) if cls.__struct_fields__ else cls()
+
+
+#: The function that answers each type of call on one server.
+CallHandlers = Mapping[type[Call[Any]], Callable[[Any], Awaitable[Any]]]
 
 
 class LeaderCall(Call[T], Generic[T], frozen=True, array_like=True):

@@ -16,7 +16,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from registry.errors import RegistryError
 from registry.raft.membership import AddLearner, ChangeAddress, ConfigChange
@@ -25,11 +24,10 @@ from registry.raft.shell.reports import FollowerView
 from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
+from registry.server.consensus import ClusterConsensus
 from registry.tasks import task_group
 from registry.values.bounded_dict import BoundedDict
-
-if TYPE_CHECKING:
-    from registry.server.consensus import ClusterConsensus
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.server.reconcile")
 
@@ -72,8 +70,8 @@ class Confirmation:
         self._found = BoundedDict[tuple[str, str], None](KEPT_MAX)
         self._waiting = BoundedDict[tuple[str, str], None](KEPT_MAX)
         self._arrived = asyncio.Event()
-        #: Called when a server has answered for the first time.
-        self.on_found: Callable[[], None] = lambda: None
+        #: The id of each server that has answered for the first time.
+        self.confirmed = Publisher[str]()
 
     def change_error(self, change: ConfigChange) -> str | None:
         """Why this change must not be made now, or None if it may."""
@@ -113,7 +111,7 @@ class Confirmation:
             (server_id, address), _ = self._waiting.popitem()
             if await self._id_at(address) == server_id:
                 self._found[server_id, address] = None
-                self.on_found()
+                self.confirmed.publish(server_id)
 
     async def _id_at(self, address: str) -> str:
         """The id of the server that answers at an address, or "" if none answers."""

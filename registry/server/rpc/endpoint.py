@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sized
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sized
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 import msgspec
 
 from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
-from registry.rpc.server import Caller, RpcHandler
-from registry.server.answers import ANSWERS
+from registry.rpc.server import Caller, RpcHandler, RpcServer
+from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.rpc import calls
 from registry.server.rpc.connection_rules import validate_caller
 from registry.server.rpc.kept_pages import KeptPages, new_handle
@@ -23,9 +23,6 @@ from registry.state.results import encode_result
 from registry.tasks import shielded
 from registry.throttle import take_turn
 from registry.values import limits
-
-if TYPE_CHECKING:
-    from registry.server.server import Server
 
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4
@@ -93,12 +90,22 @@ class _OpenDump:
 class ServerCalls:
     """The handlers of one server."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(
+        self,
+        rpc: RpcServer,
+        admit: Callable[[object, str], None],
+        write_router: WriteRouter,
+        read_router: ReadRouter,
+        call_router: CallRouter,
+        kinds: Iterable[type[calls.Call[Any]]],
+    ) -> None:
+        """`admit` applies the rate limits. `kinds` are the types that `call_router` answers."""
+        self._rpc, self._admit, self._ask = rpc, admit, call_router.ask
+        self._writes, self._reads = write_router, read_router
         self._dumps: dict[Caller, dict[int, _OpenDump]] = {}
         self._pages = KeptPages()
         self._handlers: dict[str, Callable[..., Awaitable[bytes]]] = {
-            **{kind.method: partial(self._answer, kind) for kind in ANSWERS},
+            **{kind.method: partial(self._answer, kind) for kind in kinds},
             calls.WRITE: self.write,
             calls.READ: self.read,
             calls.READ_ON: self.read_on,
@@ -115,7 +122,7 @@ class ServerCalls:
         # A relay in an envelope could pass from datacenter to datacenter without end.
         if sent.method not in self._handlers or sent.method == calls.RelayCall.method:
             raise NotFound(f"unknown RPC method {sent.method!r}")
-        self._server.network.rpc.validate_method(caller, sent.method)
+        self._rpc.validate_method(caller, sent.method)
         return await self._handlers[sent.method](caller, sent.body, sent.token)
 
     async def _answer(
@@ -123,9 +130,9 @@ class ServerCalls:
     ) -> bytes:
         await _validate_content(body, may_write=kind is calls.RelayCall)
         call = kind.from_body(body)
-        validate_caller(caller, call, self._server.network.rpc.security.rules)
-        self._server.admit(call)
-        return calls.encode_answer(await self._server.ask(call, token))
+        validate_caller(caller, call, self._rpc.security.rules)
+        self._admit(call, "")
+        return calls.encode_answer(await self._ask(call, token))
 
     async def write(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = calls.decode(body, calls.WriteCall)
@@ -138,8 +145,8 @@ class ServerCalls:
         except Corrupt as problem:
             # These bytes come from the caller, not from our log, so this server need not stop.
             raise RemoteProtocolError(str(problem)) from problem
-        self._server.admit(command)
-        carry_out = self._server.write_here if call.hop else self._server.write
+        self._admit(command, "")
+        carry_out = self._writes.here.write if call.hop else self._writes.write
         return encode_result(await carry_out(command, token))
 
     async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
@@ -152,8 +159,8 @@ class ServerCalls:
             query = decode_query(call.query)
         except Corrupt as problem:
             raise RemoteProtocolError(str(problem)) from problem
-        self._server.admit(query, call.options.mode)
-        read = self._server.read_here if call.hop else self._server.read
+        self._admit(query, call.options.mode)
+        read = self._reads.here.read if call.hop else self._reads.read
         result = await read(query, msgspec.structs.replace(call.options, takes_pages=True), token)
         value, handle = b"", 0
         if not isinstance(result.value, Pages):
@@ -182,7 +189,7 @@ class ServerCalls:
             caller.validate_server()
         if len(self._dumps.get(caller, ())) >= DUMPS_MAX:
             raise Overloaded("too many snapshots are being read by one agent; retry later")
-        dump = await self._server.ask(call, token)
+        dump = await self._ask(call, token)
         if caller not in self._dumps:
             self._dumps[caller] = {}
             caller.on_end.append(lambda: self._forget(caller))

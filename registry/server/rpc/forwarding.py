@@ -17,7 +17,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -32,12 +32,10 @@ from registry.errors import (
 from registry.raft.membership import ChangePending
 from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
+from registry.server.consensus import Consensus
 from registry.server.rpc.calls import LeaderCall, with_token
 from registry.server.rpc.fair_calls import FairTarget
 from registry.shares import CallBudget
-
-if TYPE_CHECKING:
-    from registry.server.consensus import Consensus
 
 T = TypeVar("T")
 

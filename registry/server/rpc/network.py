@@ -57,7 +57,7 @@ class ServerNetwork:
             address=format_address((settings.advertise_host, settings.port)),
         )
         self.addresses = AddressBook(settings.datacenter)
-        self.addresses.on_change = self._address_changed
+        self.addresses.changes.subscribe(self._address_changed)
         #: For requests to other servers. Raft has its own connections.
         self.pool = Pool(self.hello, settings.pool)
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)

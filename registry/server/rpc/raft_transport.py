@@ -21,7 +21,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -33,9 +32,7 @@ from registry.rpc.server import Caller
 from registry.rpc.stream import Hello
 from registry.server.rpc.addresses import AddressBook
 from registry.server.rpc.identification import Nonces
-
-if TYPE_CHECKING:
-    from registry.server.consensus import ClusterConsensus
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.server.raft")
 
@@ -138,17 +135,16 @@ class RpcTransport:
         self._settings = settings
         self._pool = Pool(hello, settings, dial_peer=self._dial)  # its keys are peer ids
         self.nonces = Nonces()
-        self._receiver: ClusterConsensus | None = None
+        #: Each message of a verified peer.
+        self.received = Publisher[AnyMessage]()
+        #: The id of each peer whose connection was lost, and of those whose process has ended.
+        self.unreachable, self.gone = Publisher[str](), Publisher[str]()
         self._tasks: asyncio.TaskGroup | None = None
         self._links: dict[str, _Link] = {}
         self._configured: frozenset[str] = frozenset()
         self._reported: dict[str, tuple[str, str]] = {}  # peer -> logged address, reason
         self._undecodable = 0
         self._unidentified = 0
-
-    def attach(self, receiver: ClusterConsensus) -> None:
-        """Deliver incoming messages to `receiver`, and report unreachable peers to it."""
-        self._receiver = receiver
 
     async def run(self) -> None:
         """Keep the links running until cancelled."""
@@ -196,8 +192,8 @@ class RpcTransport:
             return
         if message.sender != caller.hello.server_id:
             self._count_unidentified(caller)
-        elif self._receiver is not None:
-            self._receiver.receive(message)
+        else:
+            self.received.publish(message)
 
     def _count_unidentified(self, caller: Caller) -> None:
         if not self._unidentified:  # log only the first, or an attacker could fill the log
@@ -260,11 +256,9 @@ class RpcTransport:
         self._pool.forget(peer)
 
     def _report_unreachable(self, peer: str, is_gone: bool) -> None:
-        if self._receiver is None:
-            return
-        self._receiver.unreachable(peer)
+        self.unreachable.publish(peer)
         if is_gone:
-            self._receiver.gone(peer)
+            self.gone.publish(peer)
 
     # Dialling
 

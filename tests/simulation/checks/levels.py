@@ -36,7 +36,7 @@ class Levels(Check):
     async def _old_tags_error(self) -> str:
         names = {each.name for each in self.cluster.servers}
         for server in self.cluster.servers:
-            for member in server.server.server_members():
+            for member in server.server.members.servers():
                 is_live = member.name in names and member.status is MemberStatus.ALIVE
                 if is_live and member.feature_level < PRETENDED_LEVEL:
                     return f"{server.name} does not know that {member.name} was upgraded"

@@ -44,7 +44,7 @@ class Voters(Check):
                 self.cluster.fail("voters", f"autopilot removes one of only {len(voters)}")
 
     def _min_quorum(self, leader: Agent) -> int:
-        return min_quorum(0, leader.driver.configuration, leader.server.server_members())
+        return min_quorum(0, leader.driver.configuration, leader.server.members.servers())
 
     def _validate_dead(self, leader: Agent, server_id: str) -> None:
         if server_id in voter_ids(leader.driver.configuration) and leader.sees_alive(server_id):

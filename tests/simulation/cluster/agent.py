@@ -25,8 +25,8 @@ from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Entry, EntryKind, HardState
 from registry.raft.ready import RoleChange
 from registry.raft.shell.driver import RaftDriver
-from registry.server.answers import remove_server
 from registry.server.autopilot import Removal
+from registry.server.rpc_handlers import ClusterHandlers
 from registry.server.server import Server
 from registry.values.members import MemberStatus
 from simulation.cluster import plugin
@@ -95,7 +95,7 @@ class Agent(Host):
 
     def sees_alive(self, server_id: str) -> bool:
         """Whether this server's gossip lists the other one as alive."""
-        members = self.server.server_members()
+        members = self.server.members.servers()
         return any(each.id == server_id and each.status is MemberStatus.ALIVE for each in members)
 
     def start(self) -> None:
@@ -211,7 +211,7 @@ class Agent(Host):
     def observe_duties(self, server: Any) -> None:
         """Call the checks before the proposals of a leader."""
         self.server, self.feature_level = server, server.settings.facts.feature_level
-        driver, autopilot, checks = server.driver, server.duties.autopilot, self.cluster.checks
+        driver, autopilot, checks = server.driver, server.autopilot, self.cluster.checks
         submit, propose, remove = driver.submit, driver.change_configuration, autopilot._remove
 
         def submitted(data: bytes, kind: EntryKind = EntryKind.COMMAND) -> Any:
@@ -221,7 +221,7 @@ class Agent(Host):
             return submit(data, kind)
 
         def decided(change: ConfigChange | Seal) -> Any:
-            is_asked = sys._getframe(1).f_code is remove_server.__code__
+            is_asked = sys._getframe(1).f_code is ClusterHandlers.remove_server.__code__
             if driver.is_leader and change.based_on == driver.configuration.index and not is_asked:
                 for check in checks:
                     check.decided(self, change)

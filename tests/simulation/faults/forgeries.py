@@ -83,7 +83,7 @@ async def forged_gossip(cluster: Cluster) -> None:
     if not (leader := cluster.leader()):
         return
     # The leader believes gossip about a server that it does not reach.
-    found = {(each.id, each.address) for each in leader.server.server_members()}
+    found = {(each.id, each.address) for each in leader.server.members.servers()}
     if not all(map(is_responding, leader.driver.followers().values())) or not all(
         (each.driver.server_id, each.ip) in found for each in cluster.servers
     ):

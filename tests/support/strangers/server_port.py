@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import permutations
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 
@@ -157,7 +158,13 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
     yield messages.TimeoutNow(**who)
 
 
-METHODS = (*ServerCalls(None).handlers(), "raft", "", "no such method")  # type: ignore[arg-type]
+def _kinds_of(base: Any) -> list[Any]:
+    below = [kind for each in base.__subclasses__() for kind in _kinds_of(each)]
+    return [base, *below] if hasattr(base, "method") else below
+
+
+_ENDPOINT = ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), _kinds_of(calls.Call))
+METHODS = (*_ENDPOINT.handlers(), "raft", "", "no such method")
 
 
 def calls_with_garbage(target: Target) -> None:

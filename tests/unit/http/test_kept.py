@@ -20,7 +20,7 @@ from registry.errors import OutcomeUnknown
 from registry.hooks import HttpCall, HttpMiddleware, hookimpl
 from registry.http.kept.table import PACKETS_MAX, AnswerTable
 from registry.http.server import HttpServer
-from registry.server.reading.answer_source import PREFIX_BYTES_MAX, AnswerSource
+from registry.server.reading.answer_source import PREFIX_BYTES_MAX
 from registry.server.server import Server
 from registry.single_flight import WOKEN_AT_ONCE, SingleFlight
 from registry.state.base import ReadOptions
@@ -64,7 +64,7 @@ def table_of(api: HttpServer) -> AnswerTable:
 @asynccontextmanager
 async def api_of(server: Server, kept_mb: int = 1) -> AsyncIterator[tuple[HttpServer, Wire]]:
     config = AgentConfig(node_name="node1", performance=Performance(kept_answers_mb=kept_mb))
-    facade = make_facade(backend=server, config=config, answer_source=AnswerSource(server))
+    facade = make_facade(backend=server, config=config, answer_source=server.answer_source)
     async with serving(facade) as api, connect(api.port) as wire:
         await wire.request(get("status/leader"))  # from now on, the host is known
         yield api, wire

@@ -103,7 +103,7 @@ async def test_longer_names_of_earlier_versions_stay_usable(
 ) -> None:
     name, http = "n" * 30_000, agent.http
     with monkeypatch.context() as earlier:
-        earlier.setattr("registry.server.server.validate_command", lambda command: None)
+        earlier.setattr("registry.server.routing.validate_command", lambda command: None)
         keys = [{"KV": {"Verb": "set", "Key": key, "Value": "dg=="}} for key in (name, name * 10)]
         await http.put("/v1/txn", json=keys)
         service = {"Node": "n", "Address": "a", "Service": {"Service": name}}

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +14,7 @@ from msgspec.structs import replace
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.acl.rules import parse_rules
 from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged
-from registry.server.acl.duties import AclDuties
+from registry.server.acl.duties import reap_tokens
 from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.primary_identity import ACCEPT_FILE, PrimaryIdentity
 from registry.server.acl.replication import AclReplication
@@ -221,10 +220,8 @@ async def test_old_copies_of_tokens_do_not_count_after_replication_is_turned_off
 async def test_the_leader_deletes_expired_tokens() -> None:
     state = Datacenter()
     state.apply(SetUpAcl())
-    server: Any = SimpleNamespace(machine=state.machine, propose=state.propose, secondary=None)
-    gate: Any = SimpleNamespace()
     async with asyncio.timeout(10), asyncio.TaskGroup() as group:
-        leading = group.create_task(AclDuties(server, gate, AclSettings(primary="dc1")).lead())
+        leading = group.create_task(reap_tokens(state.machine, state.propose))
         state.now_ms = 1 << 42  # in the next century
         later = state.apply(CreateToken(token=Token(), ttl_ns=HOUR))
         state.now_ms = 1

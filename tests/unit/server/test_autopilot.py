@@ -67,7 +67,7 @@ class Cluster:
         self.autopilot = Autopilot(
             "dc1",
             self,
-            lambda: self.pool,
+            self.pool,
             lambda: self.settings,
             monotonic=lambda: self.now_s,
             wall_ms=lambda: int(self.now_s * 1000) + 1_600_000_000_000,

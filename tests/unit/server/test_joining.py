@@ -193,7 +193,7 @@ async def test_a_server_below_the_level_of_the_state_joins_after_its_upgrade(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await cluster.leader()
-    await leader.server.propose(RaiseLevel(to=2))
+    await leader.server.proposer.propose(RaiseLevel(to=2))
     old = cluster.start("old", ft_level="1")
     await until(lambda: "server=old feature_level=1 needed=2" in caplog.text)
     cluster.pool.tell(old.member)
@@ -288,7 +288,7 @@ async def test_a_server_with_its_own_cluster_does_not_harm_another(
 async def test_every_server_returns_the_autopilot_report_of_the_leader(cluster: Cluster) -> None:
     leader = await cluster.leader()
 
-    await until(lambda: leader.server.duties.autopilot.report().healthy)
+    await until(lambda: leader.server.autopilot.report().healthy)
     for machine in cluster.machines.values():
         report = await machine.server.ask(calls.AutopilotCall())
         assert report.failure_tolerance == 1
@@ -326,12 +326,12 @@ async def test_a_dead_leader_is_replaced_and_removed(cluster: Cluster) -> None:
 
 async def test_a_dead_voter_that_gossip_has_forgotten_blocks_no_command(cluster: Cluster) -> None:
     leader = await cluster.leader()
-    await leader.server.propose(RaiseLevel(to=2))
+    await leader.server.proposer.propose(RaiseLevel(to=2))
     dead = next(each for each in cluster.machines.values() if each is not leader)
     await cluster.kill(dead.name)
     del cluster.pool.by_name[dead.name]  # as after a restart of the others
     cluster.pool.tell(leader.member)
-    assert await leader.server.propose(RaiseLevel(to=2)) is True
+    assert await leader.server.proposer.propose(RaiseLevel(to=2)) is True
 
 
 async def test_servers_with_expect_0_wait() -> None:

@@ -51,7 +51,7 @@ def server_on(store: MemoryStore, **of_host: Any) -> Server:
     server = server_without_agent(dataclasses.replace(settings, network=network), store, **of_host)
     # The other servers do not exist.
     server.network.transport.set_peers = server.network.transport.send = lambda _: None
-    server.duties.reconciler.change_error = lambda change: None
+    server.reconciler.change_error = lambda change: None
     return server
 
 
@@ -128,19 +128,20 @@ async def test_a_session_gets_its_timer_although_its_request_is_cancelled() -> N
     async with one_server() as server, asyncio.TaskGroup() as group:
         await until(lambda: status(server, "a") == "passing")
         command = SessionCreate(id="abandoned", node="a", ttl_ns=60 * 10**9)
-        request = group.create_task(server.propose(command))
+        request = group.create_task(server.proposer.propose(command))
         await asyncio.sleep(0)  # the command is queued now
         assert request.cancel()
-        await until(lambda: len(server.duties.timers) == 1)
+        await until(lambda: len(server.sessions.timers) == 1)
 
 
 async def test_a_session_is_not_due_while_its_renewal_waits_for_the_commit() -> None:
     async with one_server() as server:
         await until(lambda: status(server, "a") == "passing")
         session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
-        server.duties.timers.end_after(session.id, 0)
-        renewal = server.duties.observe(SessionRenew(id=session.id), asyncio.Future())
-        assert server.duties.timers._take_due() == []
+        server.sessions.timers.end_after(session.id, 0)
+        renewal: asyncio.Future[Any] = asyncio.Future()
+        server.sessions.observe(SessionRenew(id=session.id), renewal)
+        assert server.sessions.timers._take_due() == []
         renewal.cancel()
 
 
@@ -148,9 +149,9 @@ async def test_a_session_keeps_a_timer_if_its_expiry_is_refused() -> None:
     async with one_server() as server:
         await until(lambda: status(server, "a") == "passing")
         session = await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
-        server.duties.timers.forget(session.id)
-        assert await server.duties.timers.destroy(session.id) is False
-        assert len(server.duties.timers) == 1
+        server.sessions.timers.forget(session.id)
+        assert await server.sessions.timers.destroy(session.id) is False
+        assert len(server.sessions.timers) == 1
 
 
 async def test_a_leader_removes_expired_tombstones() -> None:
@@ -171,9 +172,9 @@ async def test_restored_sessions_get_new_timers() -> None:
         raw = b"".join(dump.chunks)
         dump.close()
         await server.write(SessionCreate(node="a", ttl_ns=60 * 10**9))
-        assert len(server.duties.timers) == 2
+        assert len(server.sessions.timers) == 2
         server.machine.restore([raw])
-        await until(lambda: len(server.duties.timers) == 1)
+        await until(lambda: len(server.sessions.timers) == 1)
 
 
 async def test_a_restored_catalog_is_reconciled() -> None:
@@ -203,10 +204,10 @@ async def test_the_health_of_one_server() -> None:
 async def test_autopilot_uses_the_settings_of_an_operator() -> None:
     async with one_server() as server:
         await until(lambda: status(server, "a") == "passing")
-        assert server.duties.autopilot.outlook().settings.cleanup_dead_servers
+        assert server.autopilot.outlook().settings.cleanup_dead_servers
         settings = server.settings.autopilot
         await server.write(SetAutopilot(settings=type(settings)(max_trailing_logs=7)))
-        outlook = server.duties.autopilot.outlook()
+        outlook = server.autopilot.outlook()
         assert outlook.settings.max_trailing_logs == 7
         assert not outlook.settings.cleanup_dead_servers
 
@@ -214,8 +215,8 @@ async def test_autopilot_uses_the_settings_of_an_operator() -> None:
 async def test_external_nodes_are_not_changed() -> None:
     async with one_server() as server:
         await server.write(Register(node="external", address="1.2.3.4"))
-        assert await server.duties.reconciler.pass_over_all()
-        assert await server.duties.reconciler.pass_over_all()
+        assert await server.reconciler.pass_over_all()
+        assert await server.reconciler.pass_over_all()
         result = await server.read(ListNodes(), ReadOptions())
         assert [node.node for node in result.value] == ["a", "external"]
 

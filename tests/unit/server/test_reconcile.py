@@ -92,7 +92,8 @@ class Cluster:
         self.changes.append(change)
 
     def reconciler(self, pool: FakePool, **options: Any) -> Reconciler:
-        return Reconciler(FACTS, self.backend.machine, self.propose, self, lambda: pool, **options)
+        options = {"on_server_added": lambda: None, "change_error": lambda change: None} | options
+        return Reconciler(FACTS, self.backend.machine, self.propose, self, pool, **options)
 
     def status(self, node: str) -> str:
         check = get_check(self.backend.machine.reader, node, "serfHealth")

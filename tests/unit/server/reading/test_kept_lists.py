@@ -130,7 +130,13 @@ async def test_only_the_changed_row_is_encoded_again(
     monkeypatch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
     replica, shown = filled(20), list[Any]()
     reads, show = (
-        Reads(replica.machine, AlwaysLeader(replica.machine), hold_timeout_s=1.0),
+        Reads(
+            replica.machine,
+            AlwaysLeader(replica.machine),
+            hold_timeout_s=1.0,
+            access=None,
+            has_own_checks=None,
+        ),
         shown.append,
     )
     for version, count in ((1, 20), (2, 21), (2, 21)):

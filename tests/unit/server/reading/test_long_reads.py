@@ -149,7 +149,9 @@ async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
     old, new = Replica(), Replica()
     for replica, value in ((old, b"old"), (new, b"new")):
         replica.apply_all([KvSet(key=b"%d" % number, value=value) for number in range(ROWS)])
-    reads = Reads(old.machine, AlwaysLeader(old.machine), hold_timeout_s=1.0)
+    reads = Reads(
+        old.machine, AlwaysLeader(old.machine), hold_timeout_s=1.0, access=None, has_own_checks=None
+    )
     with every_read_is_long():
         async with asyncio.TaskGroup() as group:
             read = group.create_task(reads.read(KvList(), ReadOptions()))
@@ -161,7 +163,13 @@ async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
 async def test_a_change_during_a_long_read_wakes_it() -> None:
     replica = Replica()
     replica.apply_all([KvSet(key=b"%d" % number) for number in range(ROWS)])
-    reads = Reads(replica.machine, AlwaysLeader(replica.machine), hold_timeout_s=1.0)
+    reads = Reads(
+        replica.machine,
+        AlwaysLeader(replica.machine),
+        hold_timeout_s=1.0,
+        access=None,
+        has_own_checks=None,
+    )
     options = ReadOptions(min_index=replica.machine.index, wait_ms=600_000)
     with every_read_is_long():
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:

@@ -53,7 +53,9 @@ def test_the_address_of_a_server(configured: str, events: list[Member], expected
 def test_address_changes_are_reported() -> None:
     book = AddressBook(DATACENTER)
     reported: list[tuple[str, str]] = []
-    book.on_change = lambda server_id: reported.append((server_id, book.address_of(server_id)))
+    book.changes.subscribe(
+        lambda server_id: reported.append((server_id, book.address_of(server_id)))
+    )
     book.configure(Configuration((RaftServer(A, AT_1),)))
     book.configure(Configuration((RaftServer(A, AT_1),), index=7))
     book.member_changed(a_at(2))
@@ -81,7 +83,7 @@ def test_a_connected_server_keeps_its_address() -> None:
     book.connected(A, AT_1)
     book.member_changed(a_at(2))
     assert (book.address_of(A), book.connected_address(A)) == (AT_1, AT_1)
-    book.on_change = changes.append
+    book.changes.subscribe(changes.append)
     book.connected(A, AT_1)
     book.disconnected(A, AT_1)
     assert book.connected_address(A) == AT_1  # the other connection is still open

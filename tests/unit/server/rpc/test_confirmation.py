@@ -58,7 +58,7 @@ async def server(server_id: str) -> AsyncIterator[str]:
 async def test_a_new_server_is_accepted_after_it_has_answered() -> None:
     async with server("id-b") as address, asking() as confirmation, asyncio.timeout(5):
         found = asyncio.Event()
-        confirmation.on_found = found.set
+        confirmation.confirmed.subscribe(lambda _: found.set())
         change = AddLearner(id="id-b", address=address, based_on=1)
         assert confirmation.change_error(change) == "it has not answered yet"
         await found.wait()
@@ -80,7 +80,7 @@ async def test_an_address_where_another_server_answers_is_refused() -> None:
     """A real server does not wait behind thousands of addresses that do not answer."""
     async with server("id-b") as address, asking() as confirmation, asyncio.timeout(5):
         found = asyncio.Event()
-        confirmation.on_found = found.set
+        confirmation.confirmed.subscribe(lambda _: found.set())
         wrong = AddLearner(id="id-c", address=address, based_on=1)
         for number in range(2000):
             nobody = f"127.0.0.1:{1 + number % 9}"

@@ -33,6 +33,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo
+from registry.values.recorder import NullRecorder
 from support.campaign import assert_in_time
 from support.servers import LocalCluster, LocalServer, cluster_of, until
 
@@ -127,7 +128,7 @@ async def test_the_leader_stamps_ids_and_runs_the_timers(cluster: LocalCluster) 
         SessionCreate(node=leader.name, checks=(), ttl_ns=10 * 10**9)
     )
     assert len(session.id) == 36
-    assert len(leader.server.duties.timers) == 1
+    assert len(leader.server.sessions.timers) == 1
     info = await follower.server.read(SessionInfo(id=session.id), ReadOptions())
     assert info.value == [session]
 
@@ -266,11 +267,11 @@ async def test_requests_at_a_vanished_leader_end_when_another_leads(
         reading = group.create_task(value_of(follower, b"a"))
         writing = group.create_task(outcome(follower.server.write(KvSet(key=b"b", value=b""))))
         await until(lambda: asked == 2)
-        follower.server.forwarding.hold_timeout_s = 0.01
+        follower.server.read_router.forwarding.hold_timeout_s = 0.01
         for _ in range(2):  # without a new leader, each request ends at its time limit
             with pytest.raises(OutcomeUnknown, match="no answer from the leader"):
                 await follower.server.write(KvSet(key=b"c", value=b""))
-        follower.server.forwarding.hold_timeout_s = HOLD_S
+        follower.server.read_router.forwarding.hold_timeout_s = HOLD_S
         await leader.driver.transfer()
         assert await reading is None
         assert isinstance(await writing, OutcomeUnknown)
@@ -340,8 +341,8 @@ async def test_two_servers_that_each_expect_the_other_to_lead(
         leader_id = third.id
         leader_address = third.address
 
-    monkeypatch.setattr(follower.server.forwarding, "consensus", Mistaken())
-    monkeypatch.setattr(third.server.forwarding, "consensus", Mistaken())
+    monkeypatch.setattr(follower.server.read_router.forwarding, "consensus", Mistaken())
+    monkeypatch.setattr(third.server.read_router.forwarding, "consensus", Mistaken())
     result = await outcome(follower.server.write(KvSet(key=b"a", value=b"")))
     assert isinstance(result, NoLeader)
 
@@ -488,7 +489,7 @@ async def test_malformed_calls_are_rejected(cluster: LocalCluster) -> None:
 async def test_the_error_for_a_used_port_names_the_remedy() -> None:
     async with cluster_of(1) as cluster:
         member = await cluster.leader()
-        other = type(member.network)(member.network.settings)
+        other = type(member.network)(member.network.settings, NullRecorder())
         with pytest.raises(ConfigError, match=r"ports\.server: listen tcp .*-server-port"):
             other.bind()
 
@@ -517,7 +518,7 @@ async def test_the_members_are_read_once_for_many_questions_about_the_leader() -
     """With 2,000 members, a stranger's 2,000 calls stopped a server for half a minute."""
     async with cluster_of(1) as cluster:
         server = (await cluster.leader()).server
-        with patch.object(server, "server_members", wraps=server.server_members) as members:
+        with patch.object(server.members, "servers", wraps=server.members.servers) as members:
             for count in (1, 2):
                 server.member_changed(server.settings.facts.as_member())
                 for _ in range(3):

@@ -72,7 +72,9 @@ class End:
             ),
             NullRecorder(),
         )
-        self.network.transport.attach(self.receiver)
+        self.network.transport.received.subscribe(self.receiver.receive)
+        self.network.transport.unreachable.subscribe(self.receiver.unreachable)
+        self.network.transport.gone.subscribe(self.receiver.gone)
 
     def learn_addresses(self, *others: End) -> None:
         """Add these servers to this server's gossip pool."""

@@ -1,0 +1,72 @@
+"""A server has its own id removed from the Raft configuration."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from registry.errors import RegistryError
+from registry.server.bootstrap import ANSWER_TIMEOUT_S
+from registry.server.consensus import ClusterConsensus
+from registry.server.rpc.calls import (
+    LeavingCall,
+    RemoveCall,
+)
+from registry.server.rpc.peers import Peers
+
+logger = logging.getLogger("registry.server")
+
+#: How long a leaving server waits until it is removed from the Raft configuration.
+REMOVAL_LIMIT_S = 5.0
+
+
+class Departure:
+    """The removal needs no token if the server confirms that it has asked for it."""
+
+    def __init__(self, consensus: ClusterConsensus, peers: Peers, hold_timeout_s: float) -> None:
+        self._consensus, self._peers, self._hold_timeout_s = consensus, peers, hold_timeout_s
+        #: Whether this server is asking the leader to remove its id.
+        self._is_leaving = False
+
+    async def leave(self, ask: Callable[[RemoveCall], Awaitable[None]]) -> None:
+        """Ask for the removal, and wait for it for `REMOVAL_LIMIT_S` at most."""
+        self._is_leaving = True
+        try:
+            async with asyncio.timeout(REMOVAL_LIMIT_S):
+                # Ask, because gossip alone does not make the leader remove a server that answers.
+                with suppress(RegistryError):
+                    await ask(RemoveCall(server_id=self._consensus.server_id))
+                await self._consensus.wait_until_removed()
+            logger.info("this server is out of the raft configuration")
+        except TimeoutError:
+            logger.warning(
+                "the others have not removed this server from the raft configuration; if it stays "
+                "listed there, use: operator raft remove-peer -id=%s",
+                self._consensus.server_id,
+            )
+
+    async def remove_former_entry(self, address: str) -> None:
+        """Make the server at `address` remove an earlier server with this server's id."""
+        async with asyncio.timeout(self._hold_timeout_s):
+            call = RemoveCall(server_id=self._consensus.server_id, comes_back=True)
+            self._is_leaving = True
+            try:
+                await self._peers.ask_at(address, call)
+            finally:
+                self._is_leaving = False
+
+    async def answer(self, call: LeavingCall) -> bool:
+        return self._is_leaving and call.server_id == self._consensus.server_id
+
+    async def is_confirmed(self, server_id: str) -> bool:
+        """Whether a server wants its own removal. It is asked at its known addresses."""
+        if server_id == self._consensus.server_id:
+            return self._is_leaving
+        for address in self._peers.addresses_of(server_id):
+            with suppress(RegistryError, TimeoutError):
+                async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                    if await self._peers.probe(address, LeavingCall(server_id)):
+                        return True
+        return False

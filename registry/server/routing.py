@@ -1,0 +1,133 @@
+"""Decides which server handles a write, a read or a call: this one if it may, else the leader.
+
+`registry.server.access` has the checks on the server that handles the request, and
+`registry.server.rpc.forwarding` the way to the leader.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
+
+import msgspec
+
+from registry.errors import NotLeader, TokenNotFound
+from registry.server.consensus import Consensus
+from registry.server.rpc.calls import (
+    Call,
+    CommandCall,
+    LeaderCall,
+    QueryCall,
+)
+from registry.server.rpc.forwarding import TEMPORARY_REFUSALS, Forwarding
+from registry.state.base import (
+    Command,
+    Query,
+    ReadOptions,
+    ReadResult,
+    Refused,
+)
+from registry.state.limits import (
+    validate_command,
+)
+from registry.state.recent_queries import ChangedAfter
+
+T = TypeVar("T")
+
+#: The hold time of a client that follows changes. It shows the state to a user, and should soon say
+#: that the state may be old.
+FOLLOWER_HOLD_S: Final = 3.0
+
+
+class LocalWrites(Protocol):
+    """The checks of writes on one server, with or without access control."""
+
+    async def early_refusal(self, command: Command) -> Refused | None:
+        """Check a command on the server that received it, before it goes to the leader."""
+
+    def write(self, command: Command, token: str) -> Awaitable[Any]:
+        """Check a command and propose it, as the leader; raises `NotLeader` on other servers."""
+
+
+class LocalReads(Protocol):
+    def read(self, query: Query, options: ReadOptions, token: str) -> Awaitable[ReadResult]:
+        """Answer from this server's state, or raise `NotLeader`."""
+
+
+class LocalCalls(Protocol):
+    def answer(self, call: Call[T], token: str) -> Awaitable[T]:
+        """Check a call and answer it. Raises `NotLeader` if only the leader can."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriteRouter:
+    here: LocalWrites
+    forwarding: Forwarding
+
+    async def write(self, command: Command, token: str = "") -> Any:
+        """Propose a command on the leader; holds the request while there is no leader (R-67).
+
+        Only a command that was refused before it was appended is tried again. If the outcome is
+        unknown, `OutcomeUnknown` is raised. Raises `TooLarge` for a command above the limits.
+        """
+        validate_command(command)
+        if refused := await self.here.early_refusal(command):
+            return refused
+        try:
+            return await self.here.write(command, token)
+        except (NotLeader, *TEMPORARY_REFUSALS):
+            return await self.forwarding.to_leader(
+                CommandCall(command=command), lambda: self.here.write(command, token), token=token
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class ReadRouter:
+    here: LocalReads
+    forwarding: Forwarding
+    consensus: Consensus
+    #: Called with 1 for each read.
+    count: Callable[[int], None]
+
+    async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
+        """Answer from this server if the consistency mode allows it, else from the leader."""
+        self.count(1)
+        asked_at_s = time.monotonic()
+        if self.consensus.is_leader or options.mode == "stale":
+            try:
+                return await self.here.read(query, options, token)
+            except NotLeader:
+                pass
+            except TokenNotFound:
+                # A new token may not have reached this follower yet.
+                if self.consensus.is_leader or not self.consensus.leader_id:
+                    raise
+        # If the local state is too old, ask the leader, which is never stale.
+        if options.mode == "stale":
+            options = msgspec.structs.replace(options, mode="default")
+        call = QueryCall(query=query, options=options, asked_at_s=asked_at_s)
+        return await self.forwarding.to_leader(
+            call,
+            lambda: self.here.read(query, call.options_left(), token),
+            token=token,
+            hold_s=FOLLOWER_HOLD_S if isinstance(query, ChangedAfter) else None,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class CallRouter:
+    here: LocalCalls
+    forwarding: Forwarding
+
+    async def ask(self, call: Call[T], token: str = "") -> T:
+        """Answer a call, or make the leader answer if only it can.
+
+        Raises `NotLeader` if another server has forwarded the call here by mistake.
+        """
+        answer = partial(self.here.answer, call, token)
+        if isinstance(call, LeaderCall) and not call.hop:
+            return await self.forwarding.to_leader(call, answer, token=token)
+        return await answer()

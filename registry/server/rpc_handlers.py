@@ -1,0 +1,223 @@
+"""Answers the calls of `registry.server.rpc.calls` on one server.
+
+`registry.server.routing.CallRouter` chooses the server. A handler of a `LeaderCall` raises
+`NotLeader` if this server does not lead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NoReturn
+
+import msgspec
+
+from registry.acl.filtering import Filtered
+from registry.errors import NoPath, NotLeader, PermissionDenied, Rejected, Unavailable
+from registry.raft.membership import ChangeRejected, Remove
+from registry.raft.messages import VotingRole
+from registry.server.acl.replication import AclReplication
+from registry.server.autopilot import Autopilot, AutopilotReport, min_quorum
+from registry.server.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, PeersAnswer, peers_answer
+from registry.server.consensus import ClusterConsensus, Consensus, log_status
+from registry.server.datacenters import DatacenterClients
+from registry.server.host import Gossip, ReplicatedState
+from registry.server.members import Members
+from registry.server.readiness import ReadinessProbe
+from registry.server.rpc import calls
+from registry.server.rpc.calls import CallHandlers
+from registry.server.rpc.peers import Peers
+from registry.state.access.prepared import without_token
+from registry.state.backup.dump import StateDump
+from registry.state.base import ReadOptions
+from registry.state.operator import AutopilotSettings
+from registry.state.prepared import Execution, RunQuery, resolve
+from registry.values.acl import AclReplicationStatus
+from registry.values.prepared_query import PreparedQuery
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterHandlers:
+    """The calls that show and change the servers of this datacenter."""
+
+    consensus: ClusterConsensus
+    state: ReplicatedState
+    members: Members
+    peers: Peers
+    bootstrap: Bootstrap
+    autopilot: Autopilot
+    readiness: ReadinessProbe
+    #: Makes the leader compare all members with the Raft configuration.
+    request_pass: Callable[[], None]
+    node_name: str
+    configured_autopilot: AutopilotSettings
+
+    def handlers(self) -> CallHandlers:
+        return {
+            calls.FactsCall: self.facts,
+            calls.RemoveCall: self.remove_server,
+            calls.TransferCall: self.transfer_leader,
+            calls.AutopilotCall: self.autopilot_health,
+            calls.HealthCall: self.cluster_health,
+            calls.ReadinessCall: self.readiness.own_readiness,
+            calls.DumpCall: self.open_dump,
+            calls.PeersCall: self.peers_answer,
+        }
+
+    async def facts(self, call: calls.FactsCall) -> calls.ServerFacts:
+        driver, names = self.consensus, self.members.server_names()
+        configuration = driver.configuration
+        return calls.ServerFacts(
+            leader_address=self.peers.address_of(driver.leader_id),
+            peer_addresses=[self.peers.address_of(each.id) for each in configuration.servers],
+            configuration_index=configuration.servers_index,
+            configuration=[
+                {
+                    "ID": each.id,
+                    "Node": names.get(each.id, "(unknown)"),
+                    "Address": each.address,
+                    "Leader": each.id == driver.leader_id,
+                    "ProtocolVersion": "3",
+                    "Voter": each.role is VotingRole.VOTER,
+                }
+                for each in configuration.servers
+            ],
+            log=log_status(self.consensus),
+            autopilot=self.configured_autopilot,
+            default_min_quorum=min_quorum(0, configuration, self.members.cached_servers()),
+        )
+
+    async def remove_server(self, call: calls.RemoveCall) -> None:
+        driver = self.consensus
+        while True:
+            index = driver.configuration.index
+            try:
+                await driver.change_configuration(Remove(id=call.server_id, based_on=index))
+            except ChangeRejected:
+                if driver.configuration.index == index:
+                    raise
+                # Another change came in between, which does not forbid this one.
+            else:
+                if call.comes_back:
+                    self.request_pass()
+                return
+
+    async def transfer_leader(self, call: calls.TransferCall) -> None:
+        await self.consensus.transfer(call.server_id or None)
+
+    async def autopilot_health(self, call: calls.AutopilotCall) -> AutopilotReport:
+        driver = self.consensus
+        if not driver.is_leader:
+            raise NotLeader(driver.leader_id)
+        found = await self.readiness.ask_voters() if call.with_readiness else {}
+        return msgspec.structs.replace(
+            self.autopilot.report(),
+            readiness=found,
+            term=driver.term,
+            commit_index=driver.commit_index,
+            log=log_status(self.consensus),
+        )
+
+    async def cluster_health(self, call: calls.HealthCall) -> calls.ClusterHealth:
+        if not self.consensus.is_leader:
+            raise NotLeader(self.consensus.leader_id)
+        report = self.autopilot.report()
+        return calls.ClusterHealth(report.healthy, report.failure_tolerance)
+
+    async def open_dump(self, call: calls.DumpCall) -> StateDump:
+        await self.state.admit(ReadOptions())
+        machine = self.state.machine
+        snapshot = machine.snapshot()
+        return StateDump(machine.index, self.consensus.term, machine.dump(snapshot), snapshot.close)
+
+    async def peers_answer(self, call: calls.PeersCall) -> PeersAnswer:
+        driver = self.consensus
+        leads = call.confirmed and await self._confirm_leadership()
+        return peers_answer(
+            driver,
+            self.members.cached_servers(),
+            node=self.node_name,
+            run_id=self.bootstrap.run_id,
+            founders=self.bootstrap.founders,
+            term=driver.term,
+            position=driver.commit_position if leads else driver.durable_position,
+            leads=leads,
+            engine=self.bootstrap.engine,
+        )
+
+    async def _confirm_leadership(self) -> bool:
+        if not self.consensus.is_leader:
+            return False
+        try:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S / 2):
+                await self.consensus.read_barrier(consistent=True)
+        except (Unavailable, TimeoutError):
+            return False
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class DatacenterHandlers:
+    """The calls that reach beyond the servers of this datacenter: to others, or to all agents."""
+
+    state: ReplicatedState
+    datacenters: DatacenterClients
+    gossip: Gossip
+
+    def handlers(self) -> CallHandlers:
+        return {
+            calls.RelayCall: self.relay,
+            calls.FailoverCall: self.fail_over,
+            calls.DatacentersCall: lambda call: self.datacenters.known(),
+            calls.FireCall: self.fire,
+            calls.KeysCall: self.gossip.change_keys,
+        }
+
+    async def relay(self, call: calls.RelayCall) -> bytes:
+        # The other side sees this server's certificate, so only calls that check a token may pass.
+        if call.relayed.startswith("raft"):
+            raise PermissionDenied
+        return await self.datacenters.relay(call)
+
+    async def fail_over(self, call: calls.FailoverCall) -> Execution:
+        await self.state.admit(ReadOptions())
+        query = resolve(self.state.machine.reader, call.query.name, call.query.segment)
+        there = self.datacenters.path(call.datacenter)
+        if not isinstance(query, PreparedQuery) or there is None:
+            raise NoPath
+        failover = query.service.failover
+        others = [each.name for each in await self.datacenters.known()][1:]
+        named = map(str.lower, failover.named_datacenters())
+        if call.datacenter not in (*others[: failover.nearest_n], *named):
+            raise PermissionDenied
+        run = RunQuery(query=without_token(query), connect=call.query.connect)
+        options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
+        result = await there.read(run, options, query.token)
+        found: Execution = result.value
+        return msgspec.structs.replace(found, is_filtered=result.filtered is Filtered.YES)
+
+    async def fire(self, call: calls.FireCall) -> None:
+        self.gossip.fire(call.name, call.payload)
+
+
+async def acl_replication(
+    consensus: Consensus, replication: AclReplication | None, call: calls.AclReplicationCall
+) -> AclReplicationStatus:
+    if not consensus.is_leader:
+        raise NotLeader(consensus.leader_id)
+    return replication.status if replication else AclReplicationStatus()
+
+
+async def _reject(reason: str, call: object) -> NoReturn:
+    raise Rejected(reason)
+
+
+#: The answers of a server on which access control, or the issuing of certificates, is off.
+DISABLED: Final[CallHandlers] = {
+    calls.LoginCall: partial(_reject, "ACL support disabled"),
+    calls.AclBootstrapCall: partial(_reject, "ACL support disabled"),
+    calls.CertificateCall: partial(_reject, calls.NO_ISSUER),
+    calls.AuthorityCall: partial(_reject, calls.NO_ISSUER),
+}
