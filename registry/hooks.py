@@ -35,17 +35,20 @@ if TYPE_CHECKING:
     from asyncio import Task
 
     from httpx import AsyncClient
+    from starlette.routing import Mount, Route
 
     from registry.acl.rights import Rights
 else:
     ArgumentParser = Namespace = Any  # an agent does not load argparse
+    Mount = Route = Any  # the command line does not load Starlette
 
 PROJECT = "registry"
 
 #: The right that a route or panel needs while access control is on: resource, name and access, such
-#: as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the rest
-#: of a route's path or the subject of a panel. With "{each}" the agent only rejects unknown tokens:
-#: the plugin must then decide for each object, with the rights of the request.
+#: as `("operator", "", "read")`. The name "{node}" is the agent's node, and "{argument}" the first
+#: parameter in a route's path, the path below a mount, or the subject of a panel. With "{each}" the
+#: agent only rejects unknown tokens: the plugin must then decide for each object, with the rights
+#: of the request.
 RequiredRight = tuple[
     Literal[
         "key", "service", "node", "session", "event", "query", "agent", "operator", "keyring", "acl"
@@ -416,25 +419,46 @@ class KeyService(msgspec.Struct, frozen=True, kw_only=True):
     unwrap: Callable[[bytes, str], Any]
 
 
-class HttpRoute(msgspec.Struct, frozen=True, kw_only=True):
-    """An API route: an async `handler` for `method` and `pattern`.
+class HttpRoute(msgspec.Struct, frozen=True):
+    """A Starlette `Route`, or a `Mount` with any ASGI application, as a part of the API.
 
-    `handler` receives an `ApiRequest` and returns an `ApiResponse` (`registry.http.api`). The
-    request's `identity` comes from the auth methods. Built-in routes cannot be replaced.
-    `operations` describe the parameters and responses for `/v1/openapi.json`
-    (`registry.http.operations`), one for each form of the path. Without them, the document has only
-    the handler's docstring. A request is cancelled after `limit_s` seconds.
+    The rules of the API apply to it. With access control on, the client must have the right
+    `needs`. A path of the core cannot be taken. The request has, also in a mounted application:
 
-    With access control on, the client must have the right `needs`. `request.agent` reads and writes
-    with the client's token, and `await request.agent.rights()` returns its rights.
+    | attribute | value |
+    |---|---|
+    | `user` | the `Identity` that an auth method has found, or None |
+    | `auth` | the `Rights` of the client's token |
+    | `state.catalog` | a `registry.http.catalog_reader.CatalogReader` with these rights |
+    | `state.api` | the `ApiRequest`: its `token`, and its `agent`, which reads and writes with it |
+
+    A mounted application's lifespan begins after `registry_start`, and ends before `registry_stop`
+    or when a reload removes the plugin's settings. Outside of it, clients receive 503.
+
+    A request is cancelled when its client disconnects, and after `limit_s` seconds in which it has
+    neither read nor sent anything. A body above `body_bytes_max` gets 413. `operations` describe a
+    `Route` for `/v1/openapi.json` (`registry.http.operations`), one for each form of the path.
+    Without them, the document has only the endpoint's docstring.
     """
 
-    method: str
-    pattern: Annotated[str, msgspec.Meta(pattern="^/")]
-    handler: Callable[[Any], Awaitable[Any]]
+    route: Route | Mount
+    needs: RequiredRight = MANAGEMENT_ONLY
     operations: tuple[Any, ...] = ()
     limit_s: Annotated[float, msgspec.Meta(gt=0)] = 60.0
-    needs: RequiredRight = MANAGEMENT_ONLY
+    body_bytes_max: Annotated[int, msgspec.Meta(ge=0)] = 1 << 20
+
+    def __post_init__(self) -> None:
+        from starlette import routing  # late: the command line does not need it
+
+        route: object = self.route
+        if not isinstance(route, routing.Route | routing.Mount):
+            raise TypeError(f"HttpRoute.route: gave {type(route).__name__}, not a Route or Mount")
+
+    @property
+    def name(self) -> str:
+        """The methods and the path, such as "GET /v1/mine"."""
+        methods = set(getattr(self.route, "methods", None) or ()) - {"HEAD"}
+        return f"{','.join(sorted(methods))} {self.route.path or '/'}".lstrip()
 
 
 class AccessDenied(Exception):
@@ -879,10 +903,10 @@ def registry_key_services() -> Iterable[KeyService]:
 
 @hookspec
 def registry_http_routes() -> Iterable[HttpRoute]:
-    """Return additional routes of the HTTP API.
+    """Return additional routes of the HTTP API, and applications to mount in it.
 
-    Called once when the HTTP server is created. If a handler raises, the client receives a 500 that
-    names the plugin.
+    Called once when the HTTP server is created. They run on the plugin's own event loop. If one
+    raises, the client receives a 500 that names the plugin.
     """
     raise NotImplementedError
 

@@ -16,7 +16,7 @@ loop of this form uses `task_group`:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import asynccontextmanager, suppress
 from importlib import import_module
 from types import ModuleType
@@ -143,3 +143,14 @@ async def import_in_thread(name: str) -> ModuleType:
     if name not in _imported:
         _imported[name] = await asyncio.to_thread(import_module, name)
     return _imported[name]
+
+
+async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:
+    """Await `awaitable` on `loop`, from any event loop."""
+    if asyncio.get_running_loop() is loop:
+        return await awaitable
+
+    async def wait() -> T:
+        return await awaitable
+
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(wait(), loop))

@@ -138,7 +138,8 @@ class Reloader:
             await self._configure_plugins(before)
             raise
         after = new.plugin_settings
-        if changed := {name for name in after if after[name] != before.get(name)}:
+        if after != before:
+            changed = {name for name in after if after[name] != before.get(name)}
             await self._lifecycle.settings_changed(changed)
         report = replace(report, items=(*report.items, *self._plugins_needing_restart()))
         # Reports compare with the configuration that was read last, so that a change that needs

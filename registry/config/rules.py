@@ -191,6 +191,11 @@ def _bootstrap(config: AgentConfig) -> _Errors:
         yield "log_engine", "'log_engine' requires 'server = true': a client agent has no log"
 
 
+def _http_protocol(config: AgentConfig) -> _Errors:
+    if config.http_config.protocol not in ("registry", "uvicorn"):
+        yield "http_config.protocol", 'must be "registry" or "uvicorn"'
+
+
 def _advertised(config: AgentConfig) -> _Errors:
     for key, name in (("advertise_addr", "address"), ("advertise_addr_wan", "WAN address")):
         if ipaddress.ip_address(getattr(config, key)).is_unspecified:
@@ -353,6 +358,7 @@ _RULES: tuple[_Rule, ...] = (
     _names,
     _data_dir,
     _bootstrap,
+    _http_protocol,
     _advertised,
     _ports,
     _listeners_unique,

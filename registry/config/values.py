@@ -202,6 +202,8 @@ class HttpConfig(Struct, frozen=True):
     max_header_bytes: Annotated[int, flat("HTTPMaxHeaderBytes")] = 0
     read_header_timeout_ns: int = 10 * SECOND
     idle_timeout_ns: int = 120 * SECOND
+    #: Whose protocol class reads the connections: "registry" or "uvicorn".
+    protocol: str = "registry"
 
 
 class RequestLimitsConfig(Struct, frozen=True):

@@ -1,8 +1,9 @@
 """The HTTP API of one agent: Consul's endpoints, with the same error texts and headers.
 
-The life of a request: `protocol` reads it from the connection. `pipeline` applies the rules common
-to all endpoints, and calls the handler that `routing` finds among the routes of `app`. Handlers
-turn an `ApiRequest` into an `ApiResponse`, and `formatting` indents and compresses its body.
+The life of a request: `protocol` reads it from the connection. `app` is the Starlette application,
+which selects a route: an endpoint of the core (`routing`), or an ASGI application (`mounts`).
+`pipeline` applies the rules common to all of them, and calls the handler. Handlers turn an
+`ApiRequest` into an `ApiResponse`, and `formatting` indents and compresses its body.
 `endpoints` has one module per family of endpoints, `shapes` the JSON bodies that they read and
 write, and `ui` what the web UI needs. A route lists its parameters (`operations`, `params`);
 from them `targets` resolves the datacenter of a request, and `openapi` makes the document.

@@ -358,4 +358,4 @@ def guarded(handler: Handler, guard: Guard, path: tuple[Parameter, ...] = ()) ->
 
 def decode_path(raw: bytes) -> str:
     """Decode a request path. Invalid UTF-8 bytes are kept as surrogates."""
-    return unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
+    return (unquote_to_bytes(raw) if b"%" in raw else raw).decode("utf-8", "surrogateescape")

@@ -1,12 +1,24 @@
-"""All routes of the API: the families of endpoints, the web UI, and those of plugins."""
+"""The Starlette application: the endpoints of the core, the files of the UI, and plugins' routes.
+
+Every route hands its requests to the pipeline, so the same rules apply to all of them.
+"""
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any, NoReturn
+
+from starlette import routing
+from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.types import Receive, Scope, Send
+
 from registry.agent.facade import AgentFacade
-from registry.config.web_ui import serves_ui
+from registry.config.web_ui import serves_ui, ui_path
 from registry.http import openapi
 from registry.http.acl import cluster, explain, legacy, login, policies, rules, templates, tokens
 from registry.http.api import Routes
+from registry.http.asgi import ConnectionRules, respond
 from registry.http.endpoints import (
     agent_checks,
     agent_info,
@@ -33,11 +45,14 @@ from registry.http.endpoints import (
     stream,
     txn,
 )
+from registry.http.mounts import pattern_of
+from registry.http.pipeline import RequestPipeline
 from registry.http.plugin_middleware import PluginMiddleware
-from registry.http.plugin_routes import add_plugin_routes
+from registry.http.plugin_routes import plugin_route
 from registry.http.routing import Router
 from registry.http.ui import actions, console, files, panels, search
 from registry.http.ui import catalog as ui_catalog
+from registry.values.limits import Limit
 
 #: The routes that every agent serves.
 TABLES: tuple[Routes, ...] = (
@@ -87,13 +102,53 @@ def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
     router.include(openapi.routes_of(router))
     if serves_ui(agent.config):
         router.include(panels.pages_of(agent.config))
-        router.include(files.routes_of(agent.config))
     middleware = None
     if (plugins := agent.plugins) is not None:
         plugins.ui_panels()  # load the panels now instead of during the first page request
-        if routes := plugins.http_routes():
-            for route, problem in add_plugin_routes(router, routes):
-                plugins.refuse("registry_http_routes", route, str(problem))
         methods, around = plugins.auth_methods(), plugins.http_middleware()
         middleware = PluginMiddleware(methods, around) if methods or around else None
     return router, middleware
+
+
+def create_application(pipeline: RequestPipeline, head_limit: Limit) -> Starlette:
+    """Return the API as an ASGI application."""
+    middleware = [Middleware(ConnectionRules, head_limit)]
+    application = Starlette(routes=application_routes(pipeline), middleware=middleware)
+    # The pipeline has Consul's rules for redirects and unknown paths.
+    application.router.redirect_slashes = False
+    application.router.default = partial(respond, pipeline, None)
+    return application
+
+
+def application_routes(pipeline: RequestPipeline) -> list[routing.BaseRoute]:
+    """Return the routes for the pipeline's present router. A plugin cannot take the core's."""
+    agent = pipeline.agent
+    routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline)]
+    if serves_ui(agent.config):
+        routes.append(files.route_of(pipeline))
+    for given in agent.plugins.http_routes() if agent.plugins is not None else ():
+        pattern = pattern_of(given.route)
+        is_in_ui = serves_ui(agent.config) and pattern.startswith(ui_path(agent.config))
+        if is_in_ui or (pattern != "/" and pipeline.router.find(pattern) is not None):
+            agent.plugins.refuse(given.hook, given, f"{given.name} is served twice")
+        else:
+            routes.append(plugin_route(pipeline, given))
+    return routes
+
+
+class CoreEndpoints(routing.BaseRoute):
+    """The endpoints of the core as one route. They have a table of their own, because Consul's
+    rules for paths differ from Starlette's, and because `ApiProtocol` looks them up directly."""
+
+    def __init__(self, pipeline: RequestPipeline) -> None:
+        self._pipeline = pipeline
+
+    def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
+        match = self._pipeline.router.route(scope["method"], scope["raw_path"])
+        return routing.Match.NONE if match is None else routing.Match.FULL, {"endpoint": match}
+
+    def url_path_for(self, name: str, /, **path_params: Any) -> NoReturn:
+        raise routing.NoMatchFound(name, path_params)
+
+    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await respond(self._pipeline, scope["endpoint"], scope, receive, send)

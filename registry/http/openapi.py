@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import count, groupby
 from operator import attrgetter
@@ -20,7 +21,7 @@ import msgspec
 from msgspec import UnsetType
 
 from registry import COMPATIBLE_VERSION
-from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Handler, Routes
+from registry.http.api import JSON_TYPE, ApiRequest, ApiResponse, Routes
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
@@ -183,13 +184,17 @@ def forms_of(endpoints: Iterable[RoutedPattern]) -> Iterator[tuple[str, str, Ope
                 yield endpoint.pattern + form.path_template(), method, completed
 
 
-def default_operation(pattern: str, handler: Handler) -> Operation:
-    """Return a description for a plugin's route that has none."""
-    about = inspect.getdoc(handler) or f"Served by a plugin at {pattern}"
-    rest = (argument("rest", "What follows."),) if pattern.endswith("/") else ()
-    anything = (Answer({}, media=("*/*",)),)
-    summary = about.partition("\n")[0]
-    return Operation(summary=summary, path=rest, parameters=(DATACENTER,), answers=anything)
+def default_operation(path: str, endpoint: object) -> Operation:
+    """Return a description for a plugin's route that has none. `path` has names in braces."""
+    about = inspect.getdoc(endpoint) or f"Served by a plugin at {path}"
+    parts = re.split(r"\{(\w+)\}", path)[1:]  # a name, the text after it, and so on
+    rest = [text if at % 2 else argument(text, "Any text.") for at, text in enumerate(parts)]
+    return Operation(
+        summary=about.partition("\n")[0],
+        path=tuple(part for part in rest if part != ""),
+        parameters=(DATACENTER,),
+        answers=(Answer({}, media=("*/*",)),),
+    )
 
 
 def _completed(pattern: str, form: Operation) -> Operation:

@@ -12,7 +12,8 @@ import ipaddress
 import logging
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 from urllib.parse import unquote
 
@@ -80,6 +81,8 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     query: bytes
     headers: Mapping[str, str]  # names in lower case
     receive: Receive
+    #: The endpoint that serves it. None: it is redirected, or else not found.
+    match: Match | None
     client: tuple[str, int] = ("", 0)
     #: The body, if all of it had arrived when the request started. Otherwise `receive` has it.
     body: bytes | None = None
@@ -118,7 +121,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
                 raise HttpError(400, "The client disconnected before it had sent the whole body")
             size = read_bytes + len(message["body"])
             if size <= limit:
-                return message["body"], message["more_body"]
+                return message["body"], message.get("more_body", False)
         text = (
             f"Request body({size} bytes) too large, max size: {limit} bytes. "
             "Send less; `registry docs compatibility` lists the limits in section 9."
@@ -206,17 +209,15 @@ class RequestPipeline:
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
         """Return the finished response. Errors of handlers become responses, too."""
-        path = incoming.raw_path.decode("utf-8", "surrogateescape")
-        if is_escaped := "%" in path:
-            path = decode_path(incoming.raw_path)
+        path = decode_path(incoming.raw_path)
         if not path.startswith("/"):  # the target of CONNECT, or `*`
             response = text_response("Not Found", 404)
-        elif is_escaped and _BAD_ESCAPE.search(incoming.raw_path):
+        elif b"%" in incoming.raw_path and _BAD_ESCAPE.search(incoming.raw_path):
             response = text_response("400 Bad Request", 400)
         elif self._is_unprintable(incoming.method, path):
             response = ApiResponse(400)
-        elif (match := self.router.route(incoming.method, path, incoming.raw_path)) is not None:
-            return await self._serve(incoming, path, match)
+        elif incoming.match is not None:
+            return await self._serve(incoming, path, incoming.match)
         elif (target := self.router.redirect(incoming.raw_path)) is None:
             response = ApiResponse(404)
         elif incoming.method in READING:
@@ -225,6 +226,20 @@ class RequestPipeline:
         else:
             response = text_response(NOT_REDIRECTED, 400)
         return self._with_head(response)
+
+    @contextmanager
+    def sending(self, response: ApiResponse) -> Iterator[None]:
+        """Surround the sending of a body. A cancellation is the normal end of an endless one."""
+        task = asyncio.current_task()
+        if not response.is_endless or task is None:
+            yield
+            return
+        self.endless.add(task)
+        try:
+            with suppress(asyncio.CancelledError):
+                yield
+        finally:
+            self.endless.discard(task)
 
     def _is_unprintable(self, method: str, path: str) -> bool:
         """Whether the filter refuses the path. A name from a body can still be read and removed."""

@@ -1,66 +1,102 @@
-"""Serves the HTTP endpoints of plugins.
+"""Serves the Starlette routes and mounts of plugins, with the rights of the client.
 
-A handler runs on the event loop of its plugin. But the body of a request and the agent's reads and
-writes belong to the agent's loop. So the handler gets a copy of the request that runs these
-operations on the agent's loop and awaits the result.
+A route runs on the event loop of its plugin. But the body of a request and the agent's reads and
+writes belong to the agent's loop. So the scope has a copy of the request that runs these operations
+on the agent's loop and awaits the result. `registry.hooks.HttpRoute` lists what the scope has.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Iterable
-from functools import wraps
-from typing import Any, TypeVar, cast
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial, wraps
+from typing import Any, cast
 
 from msgspec.structs import replace
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.routing import Mount
 
 from registry.acl.rights import Rights
 from registry.agent.facade import AgentFacade
-from registry.hooks import HttpRoute
 from registry.http import openapi, subjects
-from registry.http.api import ApiRequest, ApiResponse, Handler, Route, guarded, read_and_render
+from registry.http.api import (
+    JSON_TYPE,
+    ApiRequest,
+    ApiResponse,
+    Handler,
+    HttpError,
+    guarded,
+    read_and_render,
+)
+from registry.http.asgi import encode_headers
+from registry.http.catalog_reader import CatalogReader
+from registry.http.mounts import ApiRoute, AsgiCall
 from registry.http.operations import Guard
-from registry.http.routing import Router
+from registry.http.pipeline import RequestPipeline
 from registry.http.targets import validate_datacenter
+from registry.plugins.applications import GuardedRoute
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet
-
-T = TypeVar("T")
-
-
-def add_plugin_routes(
-    router: Router, routes: Iterable[HttpRoute]
-) -> list[tuple[HttpRoute, ValueError]]:
-    """Add plugins' routes to the router. Return the rejected ones with the reason.
-
-    A plugin cannot replace a route of the core.
-    """
-    refused = []
-    for route in routes:
-        operations = route.operations or (openapi.default_operation(route.pattern, route.handler),)
-        try:
-            router.add(route.method, route.pattern, Route(_handler_of(route), operations))
-        except ValueError as problem:
-            refused.append((route, problem))
-    return refused
+from registry.tasks import run_on
 
 
-def _handler_of(route: HttpRoute) -> Handler:
-    guard = Guard(*route.needs)
+def plugin_route(pipeline: RequestPipeline, given: GuardedRoute) -> ApiRoute:
+    """Return the route under the rules of the API. A mount is not part of the API document."""
+    route, guard = given.route, Guard(*given.needs)
 
-    @wraps(route.handler)
-    async def handle(request: ApiRequest) -> ApiResponse:
-        request.declare(subjects.of_right(guard, request.argument))
-        validate_datacenter(request)
-        response: ApiResponse = await route.handler(
-            _request_for_plugin(request, asyncio.get_running_loop())
+    async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
+        return await guarded(partial(_handle, given, guard, call), guard)(request)
+
+    if isinstance(route, Mount):
+        return ApiRoute(pipeline, route, serve)
+    operations = given.operations or (openapi.default_operation(route.path_format, route.endpoint),)
+    return ApiRoute(pipeline, route, serve, route.methods or (), operations)
+
+
+async def _handle(
+    given: GuardedRoute, guard: Guard, call: AsgiCall, request: ApiRequest
+) -> ApiResponse:
+    request.declare(subjects.of_right(guard, request.argument))
+    validate_datacenter(request)
+    state = {} if given.lifespan is None else given.lifespan.state
+    if state is None:
+        raise HttpError(503, f"the application of plugin {given.record.name} is not started")
+    copy = _request_for_plugin(request, asyncio.get_running_loop())
+    response = await call.response(
+        given.serve,
+        request,
+        given.body_bytes_max,
+        user=request.identity,
+        auth=await request.agent.rights(),
+        state={**state, "api": copy, "catalog": CatalogReader(copy)},
+    )
+    if response.stream is None:
+        # `?pretty` is a parameter of all operations in the API document.
+        response.is_json = given.lifespan is None and response.content_type == JSON_TYPE
+        if request.method in ("GET", "HEAD"):
+            await request.authorize(guard)  # again, because the route may have waited
+    return response
+
+
+def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
+    """Return a Starlette endpoint for a handler that is written like those of the core."""
+
+    @wraps(handler)
+    async def endpoint(request: Request) -> Response:
+        given = await handler(request.state.api)
+        response = (
+            Response(given.body, given.status)
+            if given.stream is None
+            else StreamingResponse(given.stream, given.status)
         )
-        if request.method == "GET" and response.stream is None:
-            await request.authorize(guard)  # again, because the handler may have waited
+        if given.content_type:
+            response.headers["Content-Type"] = given.content_type
+        response.raw_headers += encode_headers(given.headers)
         return response
 
-    return guarded(handle, guard)
+    return endpoint
 
 
 class PluginAgent:
@@ -115,14 +151,3 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
         send_early=None,
         home=None,
     )
-
-
-async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:
-    """Await `awaitable` on `loop`, from any event loop."""
-    if asyncio.get_running_loop() is loop:
-        return await awaitable
-
-    async def wait() -> T:
-        return await awaitable
-
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(wait(), loop))

@@ -3,11 +3,12 @@
     transport -> httptools -> queue of `_Exchange` -> `RequestPipeline` -> transport
 
 httptools parses requests as they arrive, and each one joins the queue with its head. The first in
-the queue runs the pipeline in a task. The others wait, so responses leave in the order of their
-requests. A packet with a kept answer skips all that (`registry.http.kept`).
+the queue runs in a task. The others wait, so responses leave in the order of their requests. A
+request to an endpoint of the core goes straight to the pipeline, any other to the Starlette
+application. A packet with a kept answer skips all that (`registry.http.kept`).
 
-uvicorn's own protocol class does not fit this API. It writes header names in lower case, drops the
-body of a request that offers an upgrade, and lets a blocking query outlive its client.
+uvicorn's own protocol class serves the same application (`http_config.protocol`), but it is slower,
+and limits neither the number of a client's connections nor their time and memory.
 """
 
 from __future__ import annotations
@@ -17,23 +18,24 @@ import logging
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, NoReturn, cast
 
 import httptools
 import msgspec
 import uvicorn
-from starlette.types import Message
+from starlette.types import ASGIApp, Message, Scope
 
 from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
-from registry.http.api import TEXT_TYPE, ApiResponse
+from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
+from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
 from registry.http.deadlines import Deadlines
 from registry.http.formatting import STATUS_LINES, encode_head
 from registry.http.host_header import host_of
 from registry.http.memory import FREE_BYTES, ClientMemory, ConnectionMemory
 from registry.http.pipeline import IncomingRequest, RequestPipeline
+from registry.http.routing import Match
 from registry.listener import Accepted
 from registry.shares import current_caller
 from registry.throttle import call_in_turn, take_turn
@@ -175,6 +177,7 @@ class ApiProtocol(asyncio.Protocol):
 
     def __init__(
         self,
+        pipeline: RequestPipeline,
         limit: ConnectionLimit,
         deadlines: Deadlines,
         head_limit: limits.Limit,
@@ -187,7 +190,8 @@ class ApiProtocol(asyncio.Protocol):
     ) -> None:
         self._limit, self._deadlines, self._turns = limit, deadlines, turns
         self._head_limit = head_limit
-        self._pipeline: RequestPipeline = config.loaded_app
+        self._pipeline = pipeline
+        self._app: ASGIApp = config.loaded_app
         self._server, self._shared_memory, self._admit = server_state, memory, admit
         self._is_counted = False  # by `_limit`
         self._over_limit = 0
@@ -519,8 +523,9 @@ class ApiProtocol(asyncio.Protocol):
         else:
             self.deadline_s = self._loop.time() + self._deadlines.idle_s
 
-    def _incoming(self, exchange: _Exchange) -> IncomingRequest:
-        path, query = _split_target(exchange.target)
+    def _incoming(
+        self, exchange: _Exchange, path: bytes, query: bytes, match: Match
+    ) -> IncomingRequest:
         is_whole = exchange is not self._receiving and not exchange.expects_continue
         body = (self._take_body(exchange) if exchange.unread else b"") if is_whole else None
         receive = partial(self._receive, exchange)
@@ -530,30 +535,49 @@ class ApiProtocol(asyncio.Protocol):
             query,
             exchange.headers,
             receive,
+            match,
             self._client,
             body,
             exchange.packet,
             self._send_early,
         )
 
+    def _scope(self, exchange: _Exchange, path: bytes, query: bytes) -> Scope:
+        address = self.transport.get_extra_info("sockname")
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0"},
+            "extensions": {FINISHED_RESPONSE: {}},
+            "http_version": exchange.version,
+            "scheme": "https" if self._is_tls else "http",
+            "server": address[:2] if isinstance(address, tuple) else (address, None),
+            "client": self._client if self._client[0] else None,
+            "method": exchange.method,
+            "root_path": "",
+            "path": decode_path(path),
+            "raw_path": path,
+            "query_string": query,
+            "headers": encode_headers(exchange.headers.items()),
+        }
+
     async def _answer(self, exchange: _Exchange) -> None:
         if not self._queue:
             return  # abandoned, perhaps for a broken body; the cancellation may come later
         current_caller.set(self._accepted.caller)
+        path, query = split_target(exchange.target)
         try:
             if len(exchange.target) > _SHORT_URL_BYTES:
                 await take_turn(len(exchange.target))
-            response = await self._pipeline.answer(self._incoming(exchange))
-            if response.stream is not None:
-                await self._send_stream(exchange, response, response.stream)
-            elif not exchange.has_started:
-                self._memory.begin_answer(response)
-                await self._send(exchange, response.body, response.head)
-                for piece in response.pieces or ():
-                    await self._send(exchange, piece)
-            exchange.is_answered = True
+            if (match := self._pipeline.router.route(exchange.method, path)) is not None:
+                incoming = self._incoming(exchange, path, query, match)
+                await self._respond(exchange, await self._pipeline.answer(incoming))
+            else:
+                await self._app(
+                    self._scope(exchange, path, query),
+                    partial(self._receive, exchange),
+                    partial(self._send_message, exchange),
+                )
         except Exception:
-            path, _ = _split_target(exchange.target)
             logger.exception("Request failed: path=%s", limits.shortened(path.decode("latin-1")))
             exchange.keep_alive = False
             if not exchange.has_started:
@@ -564,6 +588,22 @@ class ApiProtocol(asyncio.Protocol):
         finally:
             if self._queue:  # otherwise the request was abandoned
                 self._finish(self._queue.popleft())
+
+    async def _send_message(self, exchange: _Exchange, message: Message) -> None:
+        """Each route sends a finished response. Any other message is Starlette's own 500, after
+        which it raises the error for `_answer`."""
+        if message["type"] == FINISHED_RESPONSE:
+            await self._respond(exchange, message["response"])
+
+    async def _respond(self, exchange: _Exchange, response: ApiResponse) -> None:
+        if response.stream is not None:
+            await self._send_stream(exchange, response, response.stream)
+        elif not exchange.has_started:
+            self._memory.begin_answer(response)
+            await self._send(exchange, response.body, response.head)
+            for piece in response.pieces or ():
+                await self._send(exchange, piece)
+        exchange.is_answered = True
 
     def _finish(self, exchange: _Exchange) -> None:
         self._server.tasks.discard(cast("asyncio.Task[None]", self._task))
@@ -638,7 +678,7 @@ class ApiProtocol(asyncio.Protocol):
             self._write(response.head, response.body)
 
     def _write(self, head: bytes, body: bytes) -> None:
-        head += _end_of_head(time.time() // 1)
+        head += b"Date: %b\r\n\r\n" % http_date(time.time() // 1)
         if len(body) > _COPIED_BYTES_MAX:
             self.transport.writelines((head, body))
         else:
@@ -648,28 +688,20 @@ class ApiProtocol(asyncio.Protocol):
         self, exchange: _Exchange, response: ApiResponse, parts: AsyncIterator[bytes]
     ) -> None:
         """Send chunks. HTTP/1.0 has none: its stream ends with the connection."""
-        task, head = self._task, response.head
-        if task is None:
+        head = response.head
+        if self._task is None:
             return  # the client has disconnected
         if b"\ncontent-length:" in head.lower():
             exchange.keep_alive = is_chunked = False  # a plugin's length may be wrong
         elif is_chunked := exchange.version != "1.0" and exchange.method != "HEAD":
             head += b"Transfer-Encoding: chunked\r\n"
-        if response.is_endless:
-            self._pipeline.endless.add(task)
-        try:
+        with self._pipeline.sending(response):
             await self._send(exchange, b"", head)
             async for part in parts:
                 is_framed = is_chunked and part
                 await self._send(
                     exchange, b"%x\r\n%b\r\n" % (len(part), part) if is_framed else part
                 )
-        except asyncio.CancelledError:
-            # This is the normal end of an endless stream, so a client still gets the final chunk.
-            if not response.is_endless:
-                raise
-        finally:
-            self._pipeline.endless.discard(task)
         if is_chunked:
             await self._send(exchange, b"0\r\n\r\n")
 
@@ -749,20 +781,3 @@ class ApiProtocol(asyncio.Protocol):
             self._task.add_done_callback(self._server.tasks.discard)
             self._turns.run(self._task.cancel)
             self._task = None
-
-
-@lru_cache(maxsize=1)
-def _end_of_head(now_s: float) -> bytes:
-    """Return the `Date` header and the empty line."""
-    weekday, month, day, clock, year = time.asctime(time.gmtime(now_s)).split()  # always English
-    return f"Date: {weekday}, {day:0>2} {month} {year} {clock} GMT\r\n\r\n".encode()
-
-
-def _split_target(target: bytes) -> tuple[bytes, bytes]:
-    """Return the path and the query. Proxies send a whole URL (RFC 9112, section 3.2.2)."""
-    if not target.startswith(b"/"):
-        with suppress(httptools.HttpParserInvalidURLError):
-            url = httptools.parse_url(target)
-            return url.path or b"/", url.query or b""
-    path, _, query = target.partition(b"?")  # clients send no fragment: "#" is part of a name
-    return path, query

@@ -1,5 +1,6 @@
 """Queries that a plugin's HTTP handler can run, exported for plugins.
 
+    @api_endpoint
     async def handler(request: ApiRequest) -> ApiResponse:
         options = read_options(request)  # ?index, ?wait, ?stale, ?dc …, as in all reads
         result = await request.agent.read(KvList(prefix=b"config/"), options)

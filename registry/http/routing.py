@@ -10,6 +10,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable, Mapping
 from html import escape
+from operator import attrgetter
 from urllib.parse import quote
 
 import msgspec
@@ -19,7 +20,7 @@ from registry.http.operations import Operation
 from registry.http.public_paths import reference
 
 #: Order of methods in `Allow`.
-METHOD_ORDER = ("GET", "POST", "PUT", "DELETE")
+METHOD_ORDER = ("GET", "POST", "PUT", "PATCH", "DELETE")
 
 #: Characters that stay unescaped in the path of a Location header, which is escaped already.
 _SAFE_IN_PATH = "$&+,/:;=@~%"
@@ -51,6 +52,7 @@ class Router:
     def __init__(self, tables: Iterable[Routes] = ()) -> None:
         self._patterns: dict[str, RoutedPattern] = {}
         self._length_max = 0
+        self._announced: list[RoutedPattern] = []
         for table in tables:
             self.include(table)
 
@@ -66,12 +68,16 @@ class Router:
         endpoint.handlers[method], endpoint.operations[method] = route
         self._length_max = max(self._length_max, len(pattern))
 
+    def announce(self, endpoint: RoutedPattern) -> None:
+        """Add a pattern that Starlette routes: for the API document, and for `redirect`."""
+        self._announced.append(endpoint)
+
     def endpoint(self, pattern: str) -> RoutedPattern | None:
         return self._patterns.get(pattern)
 
     def endpoints(self) -> list[RoutedPattern]:
         """Return all endpoints, sorted by pattern."""
-        return [self._patterns[pattern] for pattern in sorted(self._patterns)]
+        return sorted([*self._patterns.values(), *self._announced], key=attrgetter("pattern"))
 
     def find(self, path: str) -> Match | None:
         """Return the endpoint for a decoded path, with the rest of the path as argument."""
@@ -86,8 +92,9 @@ class Router:
                 return Match(endpoint, path[slash + 1 :])
         return None
 
-    def route(self, method: str, path: str, raw_path: bytes) -> Match | None:
-        """Return the endpoint that answers a request. None: try `redirect`, or else it is a 404."""
+    def route(self, method: str, raw_path: bytes) -> Match | None:
+        """Return the endpoint of these tables that answers a request, or None."""
+        path = decode_path(raw_path)
         match = self.find(path)
         if match is None or (not path.startswith(_API) and self.redirect(raw_path)):
             return None
@@ -105,9 +112,12 @@ class Router:
         """Return the normal form of an escaped path, or None if it has that form already."""
         clean = clean_path(raw_path.decode("latin-1")).encode("latin-1")
         path = decode_path(clean)
-        if path + "/" in self._patterns and path not in self._patterns:
+        if self._has(path + "/") and not self._has(path):
             return clean + b"/"
         return clean if clean != raw_path else None
+
+    def _has(self, pattern: str) -> bool:
+        return pattern in self._patterns or any(one.pattern == pattern for one in self._announced)
 
 
 def clean_path(path: str) -> str:

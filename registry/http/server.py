@@ -1,6 +1,7 @@
 """The HTTP server: listens on every configured address and closes connections that time out.
 
-uvicorn accepts connections and gives each to an `ApiProtocol`. This module starts and stops it step
+uvicorn accepts connections and gives each to an `ApiProtocol`, or to its own protocol class if
+`http_config.protocol` says so. This module starts and stops uvicorn step
 by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten times a second
 and delay every restart. HTTPS has a `Listener` instead: uvicorn neither counts a connection during
 its handshake, nor limits the time of that.
@@ -11,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import socket
 import ssl
@@ -18,13 +20,14 @@ from functools import partial
 from typing import Any
 
 import uvicorn
+from starlette.applications import Starlette
 
 from registry.agent.facade import AgentFacade
 from registry.agent.process import listening
 from registry.agent.process.listening import ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
-from registry.http.app import build_routes
+from registry.http.app import application_routes, build_routes, create_application
 from registry.http.audit.pipeline import AuditedPipeline
 from registry.http.deadlines import Deadlines
 from registry.http.memory import ClientMemory
@@ -80,16 +83,22 @@ class HttpServer:
         self.request_pipeline = request_pipeline or _create_pipeline(agent)
         self._turns = TurnQueue()
         self.memory = ClientMemory()
+        head_limit = _head_limit(given.max_header_bytes)
+        self.application = create_application(self.request_pipeline, head_limit)
+        self._is_stock = given.protocol == "uvicorn"
         self._protocol = partial(
             ApiProtocol,
+            self.request_pipeline,
             self.limit,
             self.deadlines,
-            _head_limit(given.max_header_bytes),
+            head_limit,
             self._turns,
             self.memory,
         )
         self._port = Port("HTTP", opening_per_address_max=self.limit.opening_max)
-        self._uvicorn = _create_uvicorn(self.request_pipeline, partial(self._protocol, self._admit))
+        # Not uvicorn's class for httptools: it collects a head of any size.
+        protocol = "h11" if self._is_stock else partial(self._protocol, self._admit)
+        self._uvicorn = _create_uvicorn(self.application, protocol, head_limit, self.deadlines)
         #: The open connections, and the tasks of the requests in progress.
         self.state = self._uvicorn.server_state
         self.drain_s = DRAIN_S
@@ -114,6 +123,7 @@ class HttpServer:
         plugins = agent.plugins
         if plugins is not None and plugins.generation != self.request_pipeline.plugin_generation:
             self.request_pipeline.install(*build_routes(agent))
+            self.application.router.routes = application_routes(self.request_pipeline)
         if self._tls is not None:
             self._renew_certificate(self._tls)
 
@@ -145,14 +155,16 @@ class HttpServer:
         except BaseException:
             await self.stop()
             raise
-        self._sweep()
+        if not self._is_stock:
+            self._sweep()
 
     async def _listen(self, listener: ListenAddress) -> None:
         config = self.agent.config
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            if context is None:
+            if context is None or self._is_stock:
+                self._uvicorn.config.ssl = context
                 await self._uvicorn.startup([sock])
                 self._servers.append(self._uvicorn.servers[-1])
             else:
@@ -259,15 +271,19 @@ def _head_limit(max_header_bytes: int) -> limits.Limit:
     return limits.HEAD._replace(maximum=max(max_header_bytes, 4096))
 
 
-def _create_uvicorn(pipeline: RequestPipeline, protocol: Any) -> uvicorn.Server:
+def _create_uvicorn(
+    application: Starlette, protocol: Any, head_limit: limits.Limit, deadlines: Deadlines
+) -> uvicorn.Server:
     config = uvicorn.Config(
-        lambda: pipeline,  # only `protocol` calls it
-        factory=True,
+        application,
         interface="asgi3",
         http=protocol,
         ws="none",
         lifespan="off",
         log_config=None,
+        access_log=False,  # a URL may contain a token
+        h11_max_incomplete_event_size=2 * head_limit.maximum,  # `ConnectionRules` names the limit
+        timeout_keep_alive=math.ceil(deadlines.idle_s),
         proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
         backlog=BACKLOG,
     )

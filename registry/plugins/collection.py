@@ -15,6 +15,7 @@ import pluggy
 from registry import hooks
 from registry.errors import ConfigError, PluginError, RegistryError
 from registry.plugins import guards
+from registry.plugins.applications import GuardedRoute
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.fields import answer_error
 from registry.plugins.record import BUILTIN, Counters, PluginRecord
@@ -337,8 +338,8 @@ class Plugins:
     def key_services(self) -> list[hooks.KeyService]:
         return self._collect(hooks.KeyService)
 
-    def http_routes(self) -> list[hooks.HttpRoute]:
-        return self._collect(hooks.HttpRoute)
+    def http_routes(self) -> list[GuardedRoute]:
+        return cast("list[GuardedRoute]", self._collect(hooks.HttpRoute))
 
     def http_middleware(self) -> list[hooks.HttpMiddleware]:
         return self._collect(hooks.HttpMiddleware)

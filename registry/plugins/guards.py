@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
-from functools import partial, wraps
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
@@ -50,7 +50,8 @@ from registry.hooks import (
     WatchHandler,
     WriteRefused,
 )
-from registry.plugins.fields import answer_error, field_error
+from registry.plugins.applications import guard_route
+from registry.plugins.fields import answer_error
 from registry.plugins.join_providers import guard_provider
 from registry.plugins.login_guard import guard_login_type
 from registry.plugins.record import PluginRecord, timeout_text
@@ -350,43 +351,6 @@ def guard_metrics(sink: MetricsSink, record: PluginRecord, hook: str) -> Metrics
     return replace(sink, deliver=deliver)
 
 
-def guard_route(route: HttpRoute, record: PluginRecord, hook: str) -> HttpRoute:
-    @wraps(route.handler)
-    async def handle(request: Any) -> Any:
-        response = await record.call_for_client(hook, route.handler, request, limit_s=route.limit_s)
-        if problem := _response_error(response):
-            raise record.failed(hook, problem)
-        if response.stream is not None:
-            response.stream = _guarded_stream(response.stream, record, route.limit_s)
-        return response
-
-    return replace(route, method=route.method.upper(), handler=handle)
-
-
-def _response_error(response: Any) -> str | None:
-    """The error text if a route's answer is not a valid `ApiResponse`, else None."""
-    names = HttpAnswer.__struct_fields__  # `ApiResponse` has the same fields, and more
-    if not all(hasattr(response, name) for name in (*names, "stream")):
-        return f"gave {type(response).__name__}, expected ApiResponse"
-    problem = field_error(HttpAnswer(**{name: getattr(response, name) for name in names}))
-    return problem and problem.replace(HttpAnswer.__name__, "ApiResponse")
-
-
-async def _guarded_stream(
-    stream: AsyncIterator[bytes], record: PluginRecord, limit_s: float
-) -> AsyncIterator[bytes]:
-    """The chunks of a plugin's answer. Each one is created on the plugin's event loop."""
-
-    async def next_chunk() -> bytes | None:
-        return await anext(stream, None)
-
-    read = partial(record.call_for_client, "stream", next_chunk, limit_s=limit_s)
-    while (chunk := await read()) is not None:
-        if not isinstance(chunk, bytes):
-            raise record.failed("stream", f"gave {type(chunk).__name__}, expected bytes")
-        yield chunk
-
-
 class GuardedPanel(UiPanel, frozen=True, kw_only=True):
     """A plugin's panel. Call `draw` instead of `render`."""
 
@@ -467,7 +431,7 @@ RULES: dict[type, HookRule] = {
     ChangeSink: HookRule("registry_change_sinks", guard_sink),
     KvValidator: HookRule("registry_kv_validators", guard_validator),
     KeyService: HookRule("registry_key_services", guard_key_service),
-    HttpRoute: HookRule("registry_http_routes", guard_route, "{item.method} {item.pattern}"),
+    HttpRoute: HookRule("registry_http_routes", guard_route),
     HttpMiddleware: HookRule("registry_http_middleware", guard_middleware),
     AuthMethod: HookRule("registry_auth_methods", guard_auth),
     LoginType: HookRule("registry_login_types", guard_login_type),

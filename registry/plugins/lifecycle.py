@@ -14,6 +14,7 @@ import msgspec
 
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
+from registry.plugins.applications import GuardedRoute
 from registry.plugins.collection import Plugins
 from registry.plugins.record import PluginRecord
 from registry.private_files import make_private_directory, remove_tree
@@ -133,6 +134,7 @@ class Lifecycle:
         self._plugins = plugins
         self._facts = facts
         self._started: dict[PluginRecord, _Context] = {}
+        self._routes: set[GuardedRoute] = set()
 
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
@@ -141,6 +143,7 @@ class Lifecycle:
             for record in dict.fromkeys(records):
                 if record not in self._started and self._plugins.is_configured(record):
                     group.create_task(self._start(record))
+        await self._run_lifespans(set(self._plugins.http_routes()))
 
     async def settings_changed(self, names: set[str]) -> None:
         """Inform these plugins about new settings. Start plugins that were waiting for them."""
@@ -153,10 +156,20 @@ class Lifecycle:
 
     async def stop(self) -> None:
         """Stop all started plugins and their tasks."""
+        await self._run_lifespans(set())
         async with asyncio.TaskGroup() as group:
             for record, context in self._started.items():
                 group.create_task(self._stop(record, context))
         self._started.clear()
+
+    async def _run_lifespans(self, routes: set[GuardedRoute]) -> None:
+        """Start the applications that these routes mount, and stop all others."""
+        before, self._routes = self._routes, routes
+        async with asyncio.TaskGroup() as group:
+            for route in before - routes:
+                group.create_task(route.stop())
+            for route in routes - before:
+                group.create_task(route.start())
 
     async def _start(self, record: PluginRecord) -> None:
         context = _Context(record, self._plugins, self._facts)

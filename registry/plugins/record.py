@@ -199,7 +199,7 @@ class PluginRecord:
                 waiting.cancel()  # no longer needed
 
     async def call_for_client(
-        self, hook: str, function: Callable[..., Any], *arguments: Any, limit_s: float
+        self, hook: str, function: Callable[..., Any], *arguments: Any, limit_s: float | None
     ) -> Any:
         """Like `call`, for a route. Raises `Overloaded` if its client has more than its share."""
         # Cancelled calls count until the plugin has ended them. They must leave room for others.

@@ -41,6 +41,7 @@ class Handlers:
             query=query,
             headers={"content-length": str(len(sent)), **(headers or {})},
             receive=receive,
+            match=self._pipeline.router.route(method, path),
         )
         return await self._pipeline.answer(incoming)
 

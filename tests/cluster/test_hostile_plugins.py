@@ -22,6 +22,7 @@ import dns.asyncquery
 import dns.message
 import msgspec
 import pytest
+from starlette.routing import Route
 
 from registry.hooks import (
     AuthMethod,
@@ -135,7 +136,7 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
         @hookimpl
         def registry_http_routes(self) -> list[HttpRoute]:
             pattern = "/v1/hostile"
-            return [HttpRoute(method="GET", pattern=pattern, handler=self.soon, limit_s=0.3)]
+            return [HttpRoute(Route(pattern, self.soon), limit_s=0.3)]
 
     class Middleware(Misbehaviour):
         @hookimpl

@@ -13,6 +13,9 @@ import dns.asyncquery
 import dns.message
 import msgspec
 import pytest
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
 
 from registry.hooks import (
     AccessDenied,
@@ -36,7 +39,6 @@ from registry.hooks import (
     WriteRefused,
     hookimpl,
 )
-from registry.http.api import ApiRequest, ApiResponse, text_response
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import InProcessAgent, agent_in_process
 
@@ -97,7 +99,7 @@ class ConfigurablePlugin:
 
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:
-        return [HttpRoute(method="GET", pattern="/v1/mine", handler=_answer)]
+        return [HttpRoute(Route("/v1/mine", _answer))]
 
     @hookimpl
     def registry_http_middleware(self) -> list[HttpMiddleware]:
@@ -133,8 +135,8 @@ def _refuse(write: KvWrite) -> None:
     raise WriteRefused("not this one")
 
 
-async def _answer(request: ApiRequest) -> ApiResponse:
-    return text_response("mine")
+async def _answer(request: Request) -> Response:
+    return PlainTextResponse("mine")
 
 
 def _deny(call: Any) -> HttpAnswer | None:

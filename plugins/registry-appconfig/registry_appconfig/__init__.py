@@ -38,13 +38,15 @@ async def registry_stop(context: PluginContext) -> None:
 
 @hookimpl
 def registry_http_routes() -> list[HttpRoute]:
+    from starlette.routing import Route
+
+    from registry.http.plugin_routes import api_endpoint
+
     from .route import LIMIT_S, OPERATION, PATTERN, serve
 
     return [
         HttpRoute(
-            method="GET",
-            pattern=PATTERN,
-            handler=serve,
+            Route(PATTERN + "{application:path}", api_endpoint(serve)),
             operations=(OPERATION,),
             limit_s=LIMIT_S,
             needs=("key", "{each}", "read"),  # every read has the token of the request

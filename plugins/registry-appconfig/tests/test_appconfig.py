@@ -326,7 +326,7 @@ class Registry:
     def __init__(self) -> None:
         routes = Routes()
         (mine,) = registry_appconfig.registry_http_routes()
-        routes.get(mine.pattern, *mine.operations)(mine.handler)
+        routes.get(route.PATTERN, *mine.operations)(route.serve)
         self._handlers = Handlers(make_facade(), routes, kv.routes)
 
     async def put(self, key: str, value: str) -> None:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NotRequired, TypedDict
 
 from httpx import AsyncClient, HTTPError, Response
+from starlette.routing import Route
 
 from registry.acl.filtering import FilteringRights
 from registry.client import key_path
@@ -24,6 +25,7 @@ from registry.http.operations import (
     QueryFlag,
     Refusal,
 )
+from registry.http.plugin_routes import api_endpoint
 
 from .keeper import keeper
 from .rollback import OPERATIONS_MAX, Step, plan, read_present, transactions
@@ -476,23 +478,17 @@ _ROLL_BACK = Operation(
 def routes() -> list[HttpRoute]:
     return [
         HttpRoute(
-            method="GET",
-            pattern="/v1/history/",
-            handler=show,
+            Route("/v1/history/{key:path}", api_endpoint(show)),
             operations=(_SHOW,),
             needs=("key", "{argument}", "read"),
         ),
         HttpRoute(
-            method="GET",
-            pattern="/v1/history-diff/",
-            handler=compare,
+            Route("/v1/history-diff/{key:path}", api_endpoint(compare)),
             operations=(_COMPARE,),
             needs=("key", "{each}", "read"),
         ),
         HttpRoute(
-            method="PUT",
-            pattern="/v1/history-rollback/",
-            handler=roll_back,
+            Route("/v1/history-rollback/{key:path}", api_endpoint(roll_back), methods=["PUT"]),
             operations=(_ROLL_BACK,),
             needs=("key", "{each}", "write"),
         ),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from starlette.routing import Route
+
 from registry.hooks import HttpRoute, PluginContext, hookimpl
 
 from .endpoint import OPERATION, PATH, Endpoint
@@ -31,9 +33,7 @@ async def registry_settings_changed(context: PluginContext) -> None:
 def registry_http_routes() -> list[HttpRoute]:
     return [
         HttpRoute(
-            method="GET",
-            pattern=PATH,
-            handler=_endpoint.serve,
+            Route(PATH, _endpoint.serve),
             operations=(OPERATION,),
             needs=("service", "{each}", "read"),  # every read has the token of the request
         )

@@ -13,10 +13,12 @@ from collections.abc import Hashable
 
 import httpx
 import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
 
 from registry.client import key_path
 from registry.hooks import PluginContext
-from registry.http.api import ApiRequest, ApiResponse, HttpError, json_response
+from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import Answer, Operation, Parameter, Refusal
 from registry.values.bounded_dict import BoundedDict
 
@@ -78,12 +80,13 @@ class Endpoint:
         self._context = context
         self._cache = BoundedDict(CACHED_BYTES_MAX)
 
-    async def serve(self, request: ApiRequest) -> ApiResponse:
+    async def serve(self, request: Request) -> Response:
         if self._context is None:
             raise HttpError(503, "prometheus-sd: the agent is starting")
-        search = _Search(self._context, request)
-        names = sorted(set(request.query.get_all("service"))) or await search.services()
-        if len(names) > CONCURRENT_MAX and "service" in request.query:
+        api: ApiRequest = request.state.api
+        search = _Search(self._context, api)
+        names = sorted(set(api.query.get_all("service"))) or await search.services()
+        if len(names) > CONCURRENT_MAX and "service" in api.query:
             # Each name costs a request, so leave out those that a caller has made up.
             known = {name.lower() for name in await search.services()}
             names = [name for name in names if name.lower() in known]
@@ -92,7 +95,8 @@ class Endpoint:
                 found = [group.create_task(self._groups(search, name)) for name in names if name]
         except ExceptionGroup as problems:
             raise problems.exceptions[0] from None
-        return json_response([each for task in found for each in task.result()])
+        groups = [each for task in found for each in task.result()]
+        return Response(msgspec.json.encode(groups), media_type="application/json")
 
     async def _groups(self, search: _Search, service: str) -> tuple[msgspec.Raw, ...]:
         async with search.slots, self._request_slots:

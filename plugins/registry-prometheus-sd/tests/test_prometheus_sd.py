@@ -12,6 +12,7 @@ from typing import Any
 import httpx
 import msgspec
 import pytest
+from starlette.requests import Request
 
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -144,11 +145,11 @@ def endpoint(context: Any) -> Endpoint:
     return endpoint
 
 
-def request(*query: tuple[str, str], **headers: str) -> ApiRequest:
+def request(*query: tuple[str, str], **headers: str) -> Request:
     async def no_body(limit: int | None) -> bytes:
         return b""
 
-    return ApiRequest(
+    api = ApiRequest(
         agent=SimpleNamespace(),  # type: ignore[arg-type]
         method="GET",
         path="/v1/prometheus/sd",
@@ -157,11 +158,12 @@ def request(*query: tuple[str, str], **headers: str) -> ApiRequest:
         headers=headers,
         read_body=no_body,
     )
+    return Request({"type": "http", "state": {"api": api}})
 
 
 async def ids(endpoint: Endpoint, *query: tuple[str, str], **headers: str) -> list[str]:
     answer = await endpoint.serve(request(*query, **headers))
-    assert (answer.status, answer.content_type) == (200, "application/json")
+    assert (answer.status_code, answer.media_type) == (200, "application/json")
     return [each["labels"]["__meta_consul_service_id"] for each in json.loads(answer.body)]
 
 

@@ -63,7 +63,7 @@ class AuditedPipeline(RequestPipeline):
 
     async def answer(self, incoming: IncomingRequest) -> ApiResponse:
         path = decode_path(incoming.raw_path)
-        if (match := self.router.route(incoming.method, path, incoming.raw_path)) is None:
+        if (match := incoming.match) is None:
             path = clean_path(path)  # of the redirect
             match = self.router.find(path)
         if not (stages := self._stages(incoming.method, path)):

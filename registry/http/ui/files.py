@@ -15,14 +15,24 @@ import asyncio
 import os
 import re
 import stat
+from contextlib import suppress
 from functools import cache
 from hashlib import blake2b
 from mimetypes import MimeTypes
 from pathlib import Path
 
+from starlette.datastructures import Headers
+from starlette.exceptions import HTTPException
+from starlette.responses import FileResponse, Response
+from starlette.routing import Mount
+from starlette.staticfiles import StaticFiles
+from starlette.types import Scope
+
 from registry.config.values import AgentConfig
 from registry.config.web_ui import ui_path
-from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes
+from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError
+from registry.http.mounts import ApiRoute, AsgiCall
+from registry.http.pipeline import RequestPipeline
 from registry.http.public_paths import named_prefix, way_up
 
 BUILT = Path(__file__).parents[2] / "ui" / "built"
@@ -60,53 +70,77 @@ _TEMPLATE = re.compile(rb"\{\{ ?if \.\w+ ?\}\}.*?\{\{ ?end ?\}\}|\{\{ ?\.(\w+) ?
 NOT_BUILT = f"The web UI is not built: there is no {PAGE} in registry/ui/built. Run `make ui`."
 
 
-def routes_of(config: AgentConfig) -> Routes:
-    """Return the routes of the files. They are not part of the API document."""
-    files = _Files(config)
-    routes = Routes()
-    for method in ("GET", "HEAD"):
-        routes.add(method, ui_path(config))(files.answer)
-    return routes
+def route_of(pipeline: RequestPipeline) -> ApiRoute:
+    """Return the mount of the files."""
+    config = pipeline.agent.config
+    mount = Mount(ui_path(config), UiFiles(config))
+
+    async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
+        # HEAD needs the body too, for the length after compression.
+        response = await call.response(mount.handle, request, method="GET")
+        response.is_file = True
+        return response
+
+    return ApiRoute(pipeline, mount, serve, ("GET", "HEAD"))
 
 
-class _Files:
+class UiFiles(StaticFiles):
+    """The files of a UI, with its page for each view, and headers for security and caching."""
+
     def __init__(self, config: AgentConfig) -> None:
         self._is_ours = not config.ui_config.dir
         self._directory = Path(config.ui_config.dir or BUILT)
         self._path = ui_path(config)
+        super().__init__(directory=self._directory, check_dir=False)
 
-    async def answer(self, request: ApiRequest) -> ApiResponse:
-        return await asyncio.to_thread(self._answer, request)
+    async def check_config(self) -> None:
+        """Accept a missing directory: `_page_for` explains it."""
 
-    def _answer(self, request: ApiRequest) -> ApiResponse:
-        """Return the file, or 304 if its tag is in `If-None-Match`."""
-        name, known = request.argument, request.headers.get("if-none-match", "")
-        if name == "" or name.endswith("/"):
-            name += PAGE
-        body = self._read(name)
-        if body is None:
-            name, body = PAGE, self._page_for(name)
-        if name == PAGE:
-            body = self._insert_path(body, request)
-        # Weak, because the same file may be sent compressed.
-        tag = f'W/"{blake2b(body, digest_size=12).hexdigest()}"'
-        keep = _FOREVER if self._is_ours and name.startswith(_HASHED) else "no-cache"
-        headers = [("ETag", tag), ("Cache-Control", keep)]
-        headers += _OUR_HEADERS if self._is_ours else _FOREIGN_HEADERS
-        if tag.removeprefix("W/") in known or known.strip() == "*":
-            return ApiResponse(304, headers=headers)
-        return ApiResponse(200, body, _media_type(name), headers, is_file=True)
+    def get_path(self, scope: Scope) -> str:
+        name: str = scope["path"].removeprefix(self._path)
+        return name + PAGE if name == "" or name.endswith("/") else name
 
-    def _insert_path(self, page: bytes, request: ApiRequest) -> bytes:
+    async def get_response(self, path: str, scope: Scope) -> Response:
+        if path != PAGE:
+            with suppress(HTTPException, OSError):  # no such file
+                return await super().get_response(path, scope)
+        page = self._insert_path(await asyncio.to_thread(self._page_for, path), scope)
+        tag = blake2b(page, digest_size=12).hexdigest()
+        return self._tagged(Response(page, media_type=HTML_TYPE), tag, scope)
+
+    def file_response(
+        self,
+        full_path: str | os.PathLike[str],
+        stat_result: os.stat_result,
+        scope: Scope,
+        status_code: int = 200,
+    ) -> Response:
+        media_type = _media_type(self.get_path(scope))
+        response = FileResponse(full_path, media_type=media_type, stat_result=stat_result)
+        # Not the time of modification: in some container images, all files have the same one.
+        tag = f"{stat_result.st_ctime_ns:x}-{stat_result.st_size:x}"
+        return self._tagged(response, tag, scope)
+
+    def _tagged(self, response: Response, tag: str, scope: Scope) -> Response:
+        """Return the response with its headers, or 304 if the client has this tag."""
+        if self.is_not_modified(Headers({"etag": f'"{tag}"'}), Headers(scope=scope)):
+            response = Response(status_code=304)
+        is_hashed = self._is_ours and self.get_path(scope).startswith(_HASHED)
+        response.headers["ETag"] = f'W/"{tag}"'  # weak: the same file may be sent compressed
+        response.headers["Cache-Control"] = _FOREVER if is_hashed else "no-cache"
+        response.headers.update(dict(_OUR_HEADERS if self._is_ours else _FOREIGN_HEADERS))
+        return response
+
+    def _insert_path(self, page: bytes, scope: Scope) -> bytes:
         """Insert the path of the UI, as the browser knows it, into the page.
 
         Our UI takes what precedes `data-path` in its base for the prefix of the API. Other UIs may
         not expect a relative base.
         """
-        prefix = named_prefix(request.headers, self._path)
+        prefix = named_prefix(Headers(scope=scope), self._path)
         base = path = prefix + self._path
         if self._is_ours and not prefix:
-            base = way_up(request.raw_target[0].count(b"/") - self._path.count("/"))
+            base = way_up(scope["raw_path"].count(b"/") - self._path.count("/"))
         page = page.replace(_BASE, f'<base href="{base}" data-path="{self._path}">'.encode(), 1)
         return _TEMPLATE.sub(lambda m: path.encode() if m[1] == b"ContentPath" else b"false", page)
 
@@ -119,27 +153,15 @@ class _Files:
         top = name.partition("/")[0]
         if name != PAGE and ("." in top or os.path.isdir(self._directory / top)):
             raise HttpError(404, f"The web UI has no file {name}")
-        page = self._read(PAGE)
-        if page is None:
-            raise HttpError(404, NOT_BUILT if self._is_ours else f"ui_config.dir has no {PAGE}")
-        return page
-
-    def _read(self, name: str) -> bytes | None:
-        """Return the content of a file, or None if it does not exist inside the directory."""
-        from starlette.staticfiles import StaticFiles  # late: it would delay the agent's start
-
-        # Resolves links on each lookup, so an update may switch the directory to a new version.
-        files = StaticFiles(directory=self._directory, check_dir=False)
-        try:
-            path, found = files.lookup_path(name)
-            return Path(path).read_bytes() if found and stat.S_ISREG(found.st_mode) else None
-        except (OSError, ValueError):  # no permission, or an invalid file name
-            return None
+        with suppress(OSError):
+            path, found = self.lookup_path(PAGE)
+            if found and stat.S_ISREG(found.st_mode):
+                return Path(path).read_bytes()
+        raise HttpError(404, NOT_BUILT if self._is_ours else f"ui_config.dir has no {PAGE}")
 
 
 def _media_type(name: str) -> str:
-    kind = _media_types().get(Path(name).suffix.lower(), "application/octet-stream")
-    return f"{kind}; charset=utf-8" if kind.startswith("text/") else kind
+    return _media_types().get(Path(name).suffix.lower(), "application/octet-stream")
 
 
 @cache

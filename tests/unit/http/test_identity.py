@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
+
 from registry.hooks import (
     AuthMethod,
     HttpCall,
@@ -12,7 +16,6 @@ from registry.hooks import (
     WriteRefused,
     hookimpl,
 )
-from registry.http.api import ApiRequest, ApiResponse, text_response
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.pytest_plugin import StartAgent
 
@@ -32,7 +35,7 @@ class Names:
 
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:
-        return [HttpRoute(method="GET", pattern="/v1/whoami", handler=self.whoami)]
+        return [HttpRoute(Route("/v1/whoami", self.whoami))]
 
     async def authenticate(self, call: HttpCall) -> Identity | None:
         name = call.headers.get("x-name")
@@ -43,8 +46,8 @@ class Names:
         if identity is None or "writer" not in identity.roles:
             raise WriteRefused(f"{identity.name if identity else 'nobody'} may not write", 403)
 
-    async def whoami(self, request: ApiRequest) -> ApiResponse:
-        return text_response(request.identity.name if request.identity else "nobody")
+    async def whoami(self, request: Request) -> Response:
+        return PlainTextResponse(request.user.name if request.user else "nobody")
 
 
 def test_routes_validators_and_sinks_know_the_identity(

@@ -17,12 +17,9 @@ from openapi_spec_validator import validate
 
 import registry.http
 from registry import builtins
-from registry.hooks import HttpRoute
 from registry.http import openapi, pipeline
-from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.app import TABLES
 from registry.http.operations import Operation, Parameter, Refusal, matches
-from registry.http.plugin_routes import add_plugin_routes
 from registry.http.query_string import Parameters
 from registry.http.routing import RoutedPattern, Router
 from registry.http.server import HttpServer
@@ -159,32 +156,6 @@ async def test_the_document_is_json_and_made_once(
 async def test_the_whole_document_is_served(server: HttpServer) -> None:
     async with plain_client(f"http://127.0.0.1:{server.port}") as session:
         assert (await session.get("/v1/openapi.json")).json() == DOCUMENT
-
-
-def test_the_document_has_plugin_routes() -> None:
-    async def list_history(request: ApiRequest) -> ApiResponse:
-        """List the changes of a key.
-
-        Newest first."""
-        return text_response("")
-
-    routes = Routes()
-    router = Router([routes])
-    described = Operation(summary="Undo a change", parameters=(Parameter("at", "Which one."),))
-    add_plugin_routes(
-        router,
-        [
-            HttpRoute(method="GET", pattern="/v1/history/", handler=list_history),
-            HttpRoute(
-                method="PUT", pattern="/v1/undo", handler=list_history, operations=(described,)
-            ),
-        ],
-    )
-    document = openapi.document(router.endpoints())
-    validate(document)
-    assert document["paths"]["/v1/history/{rest}"]["get"]["summary"] == "List the changes of a key."
-    assert document["paths"]["/v1/undo"]["put"]["summary"] == "Undo a change"
-    assert "at" in document["components"]["parameters"]
 
 
 # Handlers read only declared parameters

@@ -1,23 +1,125 @@
-"""Plugins' HTTP handlers run on an event loop that is not the agent's."""
+"""The Starlette routes and mounted applications of plugins, through both protocol classes."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
-from registry.agent.facade import AgentFacade
-from registry.hooks import HttpRoute
+import httpx
+import pytest
+from openapi_spec_validator import validate
+from starlette.applications import Starlette
+from starlette.background import BackgroundTask
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
+from starlette.routing import Mount, Route
+from starlette.types import Receive, Scope, Send
+
+from registry.config.values import AgentConfig, HttpConfig
+from registry.hooks import HttpRoute, hookimpl
 from registry.http.api import ApiRequest, ApiResponse, json_response
-from registry.http.plugin_routes import add_plugin_routes
+from registry.http.operations import Operation, Parameter
+from registry.http.plugin_routes import api_endpoint
 from registry.http.queries import KvGet, read_options
-from registry.http.query_string import parse_query
-from registry.http.routing import Router
-from registry.http.targets import resolve, with_origin
+from registry.http.targets import with_origin
+from registry.plugins import Plugins
 from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import NoDatacenters, make_facade
+from registry.testing.in_process import agent_in_process
+from registry.testing.plain_http import plain_client
+from registry.testing.serving import NoDatacenters, make_facade, serving
+from support.closed_agent import ROOT, closed_agent, eventually
+
+Serve = Callable[..., Awaitable[httpx.AsyncClient]]
+
+
+@pytest.fixture(params=["registry", "uvicorn"])
+def protocol(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+def plugin_with(*routes: HttpRoute) -> object:
+    return SimpleNamespace(registry_http_routes=hookimpl(lambda: routes))
+
+
+@pytest.fixture
+def plugins() -> Iterator[Plugins]:
+    plugins = Plugins()
+    yield plugins
+    plugins.close()
+
+
+@pytest.fixture
+async def serve(protocol: str, plugins: Plugins) -> AsyncIterator[Serve]:
+    """Return `await serve(route, …)`, which returns a client of a server with these routes."""
+    async with AsyncExitStack() as stack:
+
+        async def start(*routes: HttpRoute, **more: Any) -> httpx.AsyncClient:
+            plugins.add("mine", plugin_with(*routes))
+            config = AgentConfig(node_name="node1", http_config=HttpConfig(protocol=protocol))
+            facade = make_facade(plugins=plugins, config=config, **more)
+            server = await stack.enter_async_context(serving(facade))
+            for route in plugins.http_routes():
+                await route.start()
+            return await stack.enter_async_context(plain_client(f"http://127.0.0.1:{server.port}"))
+
+        yield start
+
+
+def errors(plugins: Plugins) -> list[str]:
+    found = (error for entry in plugins.report() for error in entry["Errors"])
+    return [error.removeprefix("registry_http_routes: ") for error in found]
+
+
+async def echo(request: Request) -> Response:
+    """Repeat the parameters of the path.
+
+    And name the thread."""
+    return JSONResponse([request.path_params, threading.current_thread().name])
+
+
+async def test_registry_http_routes(serve: Serve) -> None:
+    client = await serve(HttpRoute(Route("/v1/mine/{number:int}/{rest:path}", echo)))
+    response = await client.get("/v1/mine/7/a//b%0A")
+    assert response.json() == [{"number": 7, "rest": "a//b\n"}, "plugin-mine"]
+    assert response.headers["Content-Encoding"] == "gzip"
+    assert "\n    " in (await client.get("/v1/mine/7/a?pretty")).text
+    assert (await client.get("/v1/mine/seven/a")).status_code == 404
+    assert (await client.get("/v1/mine")).status_code == 301
+    refused = await client.put("/v1/mine/7/a")
+    assert (refused.status_code, refused.headers["Allow"]) == (405, "OPTIONS,GET")
+
+
+async def test_a_plugin_may_add_routes_but_not_replace_any(serve: Serve, plugins: Plugins) -> None:
+    routes = (Route("/v1/kv/{key:path}", echo), Mount("/v1/kv/a", routes=[]), Route("/v1/b", echo))
+    client = await serve(*map(HttpRoute, routes))
+    assert (await client.get("/v1/kv/a/b")).status_code == 404
+    assert (await client.get("/v1/b")).status_code == 200
+    assert errors(plugins) == ["GET /v1/kv/{key:path} is served twice", "/v1/kv/a is served twice"]
+
+
+async def test_the_document_has_plugin_routes(serve: Serve) -> None:
+    described = Operation(summary="Undo a change", parameters=(Parameter("at", "Which one."),))
+    client = await serve(
+        HttpRoute(Route("/v1/mine/{a}/of/{b:path}", echo)),
+        HttpRoute(Route("/v1/undo", echo, methods=["PUT"]), operations=(described,)),
+    )
+    document = (await client.get("/v1/openapi.json")).json()
+    validate(document)
+    (operation,) = document["paths"]["/v1/mine/{a}/of/{b}"].values()
+    assert operation["summary"] == "Repeat the parameters of the path."
+    assert document["paths"]["/v1/undo"]["put"]["summary"] == "Undo a change"
+    assert "at" in document["components"]["parameters"]
+
+
+# The agent in the scope
 
 
 class Elsewhere(NoDatacenters):
@@ -30,69 +132,225 @@ class Elsewhere(NoDatacenters):
         return self.backend if name == "dc2" else None
 
 
-async def read_own_body(limit: int | None) -> bytes:
-    await asyncio.sleep(0)
-    return b"body"
-
-
-async def read_own_parts(limit: int) -> AsyncIterator[bytes]:
-    for part in (b"bo", b"", b"dy"):
-        assert threading.current_thread() is threading.main_thread()
-        yield part
-
-
-async def ask(facade: AgentFacade, query: bytes = b"") -> ApiResponse:
-    """Call the handler on another event loop and return its response."""
-    elsewhere = asyncio.new_event_loop()
-    thread = threading.Thread(target=elsewhere.run_forever)
-    thread.start()
-
-    async def handler(request: ApiRequest) -> ApiResponse:
-        running = asyncio.run_coroutine_threadsafe(write_then_read(request), elsewhere)
-        return await asyncio.wrap_future(running)
-
-    router = Router([])
-    add_plugin_routes(router, [HttpRoute(method="GET", pattern="/v1/mine", handler=handler)])
-    endpoint = router.endpoint("/v1/mine")
-    assert endpoint is not None
-    request = ApiRequest(
-        agent=facade,
-        method="GET",
-        path="/v1/mine",
-        argument="",
-        query=parse_query(query),
-        headers={},
-        read_body=read_own_body,
-        read_parts=read_own_parts,
-        client=("192.0.2.1", 1),
-    )
-    request = resolve(request, endpoint.operations["GET"])
-    try:
-        return await endpoint.handlers["GET"](request)
-    finally:
-        elsewhere.call_soon_threadsafe(elsewhere.stop)
-        thread.join()
-        elsewhere.close()
-
-
 async def write_then_read(request: ApiRequest) -> ApiResponse:
-    body = await request.body()
-    assert b"".join([part async for part in request.body_parts(4)]) == body
-    options = read_options(request)
+    body = b"".join([part async for part in request.body_parts(4)])
     await request.agent.write(with_origin(request, KvSet(key=b"k", value=body)))
-    result = await request.agent.read(KvGet(key=b"k"), options)
+    result = await request.agent.read(KvGet(key=b"k"), read_options(request))
     return json_response([result.value.value.decode(), request.agent.datacenter], result)
 
 
-async def test_reads_writes_and_the_body_use_the_agents_loop() -> None:
-    facade = make_facade(wants_origin=True)
-    response = await ask(facade)
-    assert response.body == b'["body","dc1"]'
-    assert dict(response.headers)["X-Consul-Index"] != "0"
+@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+async def test_a_handler_reads_and_writes_in_process(serve: Serve, datacenter: str) -> None:
+    route = Route("/v1/mine", api_endpoint(write_then_read), methods=["PUT"])
+    elsewhere = Elsewhere(InstantBackend())
+    client = await serve(HttpRoute(route), wants_origin=True, datacenters=elsewhere)
+    response = await client.put(f"/v1/mine?dc={datacenter}", content=b"body")
+    assert response.json() == ["body", datacenter]
+    assert response.headers["X-Consul-Index"] != "0"
 
 
-async def test_another_datacenter() -> None:
-    there = InstantBackend()
-    facade = make_facade(datacenters=Elsewhere(there))
-    response = await ask(facade, b"dc=dc2")
-    assert response.body == b'["body","dc2"]'
+async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Path) -> None:
+    async def show(request: Request) -> Response:
+        return JSONResponse([request.state.api.token, request.auth.allows("key", "b", "read")])
+
+    mount = Mount("/v1/mine", Starlette(routes=[Route("/{key}", show)]))
+    plugin = plugin_with(HttpRoute(mount, needs=("key", "{argument}", "read")))
+    log = tmp_path / "audit.json"
+    async with closed_agent(
+        {"mine": plugin},
+        http_config={"protocol": protocol, "block_endpoints": ["/v1/mine/c", "/v1/kv/d"]},
+        audit={"enabled": True, "sink": {"file": {"path": str(log)}}},
+        telemetry={"prometheus_retention_time": "1m"},
+    ) as agent:
+        token = await agent.grant("key:a:read")
+        assert (await agent.ask(token, "GET /v1/mine/a")).json() == [token, False]
+        assert (await agent.ask(ROOT, "GET /v1/mine/a")).json() == [ROOT, True]
+        assert await agent.status(token, "GET /v1/mine/b") == 403
+        assert [await agent.status(ROOT, f"GET /v1/mine/{key}") for key in "cd"] == [403, 403]
+        foreign = {"Host": "evil.example.com", "X-Consul-Token": ROOT}
+        assert (await agent.running.http.put("/v1/mine/a", headers=foreign)).status_code == 403
+        metrics = await agent.ask(ROOT, "GET /v1/agent/metrics?format=prometheus")
+        assert 'path="v1_mine_"' in metrics.text
+    events = [json.loads(line)["payload"] for line in log.read_text().splitlines()]
+    assert any(
+        each["request"]["endpoint"] == "/v1/mine/b" and "denied" in each.get("response", ())
+        for each in events
+    )
+
+
+# Streams
+
+
+async def test_bodies_stream_in_both_directions(serve: Serve) -> None:
+    async def shout(request: Request) -> Response:
+        return StreamingResponse(part.upper() async for part in request.stream())
+
+    client = await serve(HttpRoute(Route("/v1/mine", shout, methods=["POST"])))
+    reader, writer = await asyncio.open_connection("127.0.0.1", client.base_url.port)
+    writer.write(b"POST /v1/mine HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n")
+    async with asyncio.timeout(10):
+        for part in (b"3\r\none\r\n", b"3\r\ntwo\r\n", b"0\r\n\r\n"):
+            writer.write(part)
+            await reader.readuntil(part.upper())
+    writer.close()
+
+
+@pytest.mark.parametrize("is_chunked", [False, True])
+async def test_a_body_has_a_limit(serve: Serve, plugins: Plugins, is_chunked: bool) -> None:
+    async def count(request: Request) -> Response:
+        return JSONResponse(len(await request.body()))
+
+    async def chunks(size: int) -> AsyncIterator[bytes]:
+        yield bytes(size)
+
+    client = await serve(HttpRoute(Route("/v1/mine", count, methods=["PUT"]), body_bytes_max=9))
+    body = chunks if is_chunked else bytes
+    assert (await client.put("/v1/mine", content=body(9))).json() == 9
+    assert (await client.put("/v1/mine", content=body(10))).status_code == 413
+    assert errors(plugins) == []
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+async def test_a_disconnect_cancels_the_route(serve: Serve, has_begun: bool) -> None:
+    waits, ended = threading.Event(), threading.Event()
+
+    class Waiting:
+        async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+            if has_begun:
+                await send({"type": "http.response.start", "status": 200})
+            try:
+                waits.set()
+                await asyncio.Future()
+            finally:
+                ended.set()
+
+    client = await serve(HttpRoute(Route("/v1/mine", Waiting())))
+    _, writer = await asyncio.open_connection("127.0.0.1", client.base_url.port)
+    writer.write(b"GET /v1/mine HTTP/1.1\r\nHost: a\r\n\r\n")
+    await eventually(waits.is_set)
+    writer.close()
+    await eventually(ended.is_set)
+
+
+async def test_a_background_task_outlives_its_request(serve: Serve) -> None:
+    may_end, ended = threading.Event(), threading.Event()
+
+    async def later() -> None:
+        await eventually(may_end.is_set)
+        ended.set()
+
+    async def respond(request: Request) -> Response:
+        return Response(background=BackgroundTask(later))
+
+    client = await serve(HttpRoute(Route("/v1/mine", respond)))
+    assert (await client.get("/v1/mine")).status_code == 200
+    await client.aclose()
+    may_end.set()
+    await eventually(ended.is_set)
+
+
+# Failures
+
+
+async def raises() -> Any:
+    raise LookupError("nobody")
+
+
+async def hangs() -> Any:
+    await asyncio.Future()
+
+
+async def gives_text() -> Any:
+    return "text"
+
+
+async def gives_a_wrong_status() -> Any:
+    return Response(status_code=700)
+
+
+async def gives_a_wrong_header() -> Any:
+    return Response(headers={"a\r\nb": "c"})
+
+
+async def gives_a_wrong_body() -> Any:
+    response = Response(b"text")
+    response.body = "text"
+    return response
+
+
+@pytest.mark.parametrize("is_mounted", [False, True])
+@pytest.mark.parametrize(
+    ("act", "reason"),
+    [
+        (raises, "LookupError: nobody"),
+        (hangs, "TimeoutError: took longer than 1 s"),
+        (gives_text, "TypeError: 'str' object is not callable"),
+        (gives_a_wrong_status, "TypeError: gave the status 700, expected a number from 200 to 599"),
+        (gives_a_wrong_header, "TypeError: gave the invalid header b'a\\r\\nb'"),
+        (gives_a_wrong_body, "TypeError: gave str, expected bytes"),
+    ],
+)
+async def test_the_error_of_a_failing_route_names_its_plugin(
+    serve: Serve, plugins: Plugins, act: Any, reason: str, is_mounted: bool
+) -> None:
+    async def endpoint(request: Request) -> Any:
+        return await act()
+
+    mount = Mount("/v1/mine", Starlette(routes=[Route("/a", endpoint)]))
+    route = mount if is_mounted else Route("/v1/mine/a", endpoint)
+    client = await serve(HttpRoute(route, limit_s=1))
+    response = await client.get("/v1/mine/a")
+    assert response.status_code == 500
+    assert "plugin mine failed in registry_http_routes" in response.text
+    assert errors(plugins) == [reason]
+
+
+async def test_a_stream_must_contain_bytes(serve: Serve, plugins: Plugins) -> None:
+    class Wrong:
+        async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+            await send({"type": "http.response.start", "status": 200})
+            for part in (b"a", "b"):
+                await send({"type": "http.response.body", "body": part, "more_body": True})
+
+    client = await serve(HttpRoute(Route("/v1/mine", Wrong())))
+    with pytest.raises(httpx.RemoteProtocolError):
+        await client.get("/v1/mine")
+    assert errors(plugins) == ["TypeError: gave str, expected bytes"]
+
+
+async def test_an_http_exception_is_no_failure(serve: Serve, plugins: Plugins) -> None:
+    async def refuse(request: Request) -> Response:
+        raise HTTPException(409, "taken")
+
+    response = await (await serve(HttpRoute(Route("/v1/mine", refuse)))).get("/v1/mine")
+    assert (response.status_code, response.text, errors(plugins)) == (409, "taken", [])
+
+
+# The lifespan
+
+
+async def test_a_mounted_application_has_its_lifespan() -> None:
+    events = []
+
+    @asynccontextmanager
+    async def lifespan(app: Starlette) -> AsyncIterator[dict[str, str]]:
+        events.append("start")
+        yield {"word": threading.current_thread().name}
+        events.append("stop")
+
+    async def speak(request: Request) -> Response:
+        return PlainTextResponse(request.state.word)
+
+    def application(lifespan: Any) -> Starlette:
+        return Starlette(routes=[Route("/word", speak)], lifespan=lifespan)
+
+    loaded = {
+        "good": plugin_with(HttpRoute(Mount("/v1/good", application(lifespan)))),
+        "bad": plugin_with(HttpRoute(Mount("/v1/bad", application(lambda app: 1 / 0)))),
+    }
+    async with agent_in_process(loaded) as agent:
+        assert (await agent.http.get("/v1/good/word")).text == "plugin-good"
+        assert (await agent.http.get("/v1/bad/word")).status_code == 503
+        assert "ZeroDivisionError" in (await agent.http.get("/v1/agent/plugins")).text
+        assert events == ["start"]
+    assert events == ["start", "stop"]

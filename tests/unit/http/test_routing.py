@@ -4,10 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.hooks import HttpRoute
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.app import TABLES
-from registry.http.plugin_routes import add_plugin_routes
 from registry.http.routing import Router, clean_path, is_printable, location
 
 
@@ -94,23 +92,3 @@ def router_table() -> Routes:
 def test_no_two_families_serve_the_same_operation() -> None:
     router = Router(TABLES)
     assert len(router.endpoints()) > 90
-
-
-def test_a_plugin_may_add_routes_but_not_replace_any() -> None:
-    router = router_of("/v1/kv/")
-
-    async def other(request: ApiRequest) -> ApiResponse:
-        return text_response("other")
-
-    routes = [
-        HttpRoute(method=method, pattern=pattern, handler=other)
-        for method, pattern in (("GET", "/v1/kv/"), ("GET", "/v1/extra/"), ("PUT", "/v1/kv/"))
-    ]
-    ((refused, problem),) = add_plugin_routes(router, routes)
-    assert refused is routes[0]
-    assert str(problem) == "GET /v1/kv/ is served twice"
-    kv = router.endpoint("/v1/kv/")
-    assert kv is not None
-    assert kv.handlers["GET"] is handler
-    assert kv.allow == "OPTIONS,GET,PUT"
-    assert router.endpoint("/v1/extra/") is not None

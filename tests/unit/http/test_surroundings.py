@@ -10,6 +10,7 @@ from typing import Any
 import httpx
 import msgspec
 import pytest
+from starlette.routing import Route
 
 from registry.hooks import (
     AccessDenied,
@@ -246,7 +247,7 @@ async def test_a_plugin_cannot_replace_a_core_route() -> None:
     class Taking:
         @hookimpl
         def registry_http_routes(self) -> list[HttpRoute]:
-            return [HttpRoute(method="GET", pattern="/v1/kv/", handler=_never)]
+            return [HttpRoute(Route("/v1/kv/", _never))]
 
     async with agent(Taking()) as (client, plugins):
         assert (await client.get("/v1/kv/?keys")).status_code == 200

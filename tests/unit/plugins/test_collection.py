@@ -6,7 +6,7 @@ import logging
 import re
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -20,12 +20,10 @@ from registry.hooks import (
     CheckType,
     CliCommand,
     DefinitionSource,
-    HttpRoute,
     StorageEngine,
     WatchHandler,
     hookimpl,
 )
-from registry.http.api import ApiResponse
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 
@@ -162,67 +160,6 @@ async def test_registry_watch_handlers(plugins: Plugins) -> None:
     await handler.create(None)(7, b"[]")
     assert seen == [(7, b"[]")]
     assert reported(plugins, "mine")["Calls"] == 3  # the hook, `create` and the handler
-
-
-async def test_registry_http_routes(plugins: Plugins) -> None:
-    class Plugin:
-        @hookimpl
-        def registry_http_routes(self) -> list[HttpRoute]:
-            async def handler(request: Any) -> Any:
-                return ApiResponse(body=request)
-
-            return [HttpRoute(method="GET", pattern="/v1/mine", handler=handler)]
-
-    plugins.add("mine", Plugin())
-    (route,) = plugins.http_routes()
-    assert (await route.handler(b"request")).body == b"request"
-
-
-@pytest.mark.parametrize(
-    ("response", "reason"),
-    [
-        (ApiResponse(body="text"), "ApiResponse.body: Expected `bytes`, got `str`"),  # type: ignore[arg-type]
-        (ApiResponse("200"), "ApiResponse.status: Expected `int`, got `str`"),  # type: ignore[arg-type]
-        ("text", "gave str, expected ApiResponse"),
-    ],
-)
-async def test_an_invalid_response_is_a_failure_of_the_plugin(
-    plugins: Plugins, response: Any, reason: str
-) -> None:
-    class Plugin:
-        @hookimpl
-        def registry_http_routes(self) -> list[HttpRoute]:
-            async def handler(request: Any) -> Any:
-                return response
-
-            return [HttpRoute(method="get", pattern="/v1/mine", handler=handler)]
-
-    plugins.add("mine", Plugin())
-    (route,) = plugins.http_routes()
-    assert route.method == "GET"
-    with pytest.raises(PluginError, match=reason):
-        await route.handler(None)
-
-
-async def test_a_stream_must_contain_bytes(plugins: Plugins) -> None:
-    async def chunks() -> AsyncIterator[Any]:
-        yield b"a"
-        yield "b"
-
-    async def handler(request: Any) -> ApiResponse:
-        return ApiResponse(stream=chunks())
-
-    class Plugin:
-        @hookimpl
-        def registry_http_routes(self) -> list[HttpRoute]:
-            return [HttpRoute(method="GET", pattern="/v1/mine", handler=handler)]
-
-    plugins.add("mine", Plugin())
-    (route,) = plugins.http_routes()
-    stream = (await route.handler(None)).stream
-    assert await anext(stream) == b"a"
-    with pytest.raises(PluginError, match="gave str, expected bytes"):
-        await anext(stream)
 
 
 def test_registry_cli_commands(plugins: Plugins) -> None:
@@ -426,24 +363,6 @@ def test_imported_declarations_are_not_an_error(plugins: Plugins) -> None:
     plugins.add("mine", module)
     assert reported(plugins, "mine")["Hooks"] == ["registry_stop"]
     assert reported(plugins, "mine")["Errors"] == []
-
-
-async def test_the_error_of_a_failing_route_names_its_plugin(
-    plugins: Plugins, caplog: pytest.LogCaptureFixture
-) -> None:
-    class Plugin:
-        @hookimpl
-        def registry_http_routes(self) -> list[HttpRoute]:
-            async def handler(request: Any) -> Any:
-                raise LookupError("nobody")
-
-            return [HttpRoute(method="GET", pattern="/v1/mine", handler=handler)]
-
-    plugins.add("broken", Plugin())
-    (route,) = plugins.http_routes()
-    with pytest.raises(PluginError, match="plugin broken failed in registry_http_routes"):
-        await route.handler(None)
-    assert "LookupError: nobody" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from starlette.routing import Route
 
 from registry import builtins, hooks
 from registry.errors import ConfigError, StorageError
@@ -46,7 +47,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
     "registry_kv_validators": ("KvValidator", {"name": "x", "validate": _nothing}),
     "registry_http_routes": (
         "HttpRoute",
-        {"method": "GET", "pattern": "/v1/x", "handler": _nothing},
+        {"route": Route("/v1/x", _nothing)},
     ),
     "registry_http_middleware": ("HttpMiddleware", {"name": "x"}),
     "registry_log_engines": ("LogEngine", {"name": "x", "open": _nothing}),
@@ -103,7 +104,7 @@ def test_every_field_is_validated(hook: str) -> None:
         ("registry_change_sinks", {"where": "here"}, "ChangeSink.where: Invalid enum value 'here'"),
         ("registry_change_sinks", {"kinds": {"keys"}}, "ChangeSink.kinds: Invalid enum value"),
         ("registry_definition_sources", {"suffix": "x"}, "DefinitionSource.suffix: Expected `str`"),
-        ("registry_http_routes", {"pattern": "v1/x"}, "HttpRoute.pattern: Expected `str` matching"),
+        ("registry_http_routes", {"route": "/v1/x"}, "TypeError: HttpRoute.route: gave str"),
         ("registry_log_engines", {"name": "raft"}, "LogEngine.name: Expected `str` matching"),
         ("registry_storage_engines", {"open": _nothing}, "gave NoneType, expected a Store"),
         ("registry_storage_engines", {"open": _full_disk}, "StorageError: store: no room"),

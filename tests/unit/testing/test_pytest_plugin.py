@@ -6,10 +6,12 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
 
 from registry.errors import ConfigError
 from registry.hooks import Change, DefinitionSource, HttpRoute, PluginContext, hookimpl
-from registry.http.api import ApiRequest, ApiResponse, text_response
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent, StartCluster
@@ -34,11 +36,11 @@ class Speaker:
 
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:
-        return [HttpRoute(method="GET", pattern="/v1/speak", handler=self.speak)]
+        return [HttpRoute(Route("/v1/speak", self.speak))]
 
-    async def speak(self, request: ApiRequest) -> ApiResponse:
+    async def speak(self, request: Request) -> Response:
         assert self.context is not None
-        return text_response(self.context.settings.word)
+        return PlainTextResponse(self.context.settings.word)
 
 
 def test_an_agent_with_a_plugin_of_the_test(registry_agent: StartAgent) -> None:

@@ -8,9 +8,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Route
 
 from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
-from registry.http.api import ApiRequest, ApiResponse, text_response
 from registry.testing.command_line import Stub
 from support.closed_agent import ROOT, closed_agent, eventually
 
@@ -33,13 +35,13 @@ class Careless:
     async def registry_start(self, context: PluginContext) -> None:
         self.context = context
 
-    async def show(self, request: ApiRequest) -> ApiResponse:
+    async def show(self, request: Request) -> Response:
         answer = await self.context.client.get("/v1/kv/a")
-        return text_response(f"{answer.status_code} {ROOT in str(self.context.config)}")
+        return PlainTextResponse(f"{answer.status_code} {ROOT in str(self.context.config)}")
 
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:
-        return [HttpRoute(method="GET", pattern="/v1/careless", handler=self.show)]
+        return [HttpRoute(Route("/v1/careless", self.show))]
 
     @hookimpl
     def registry_ui_panels(self) -> list[UiPanel]:

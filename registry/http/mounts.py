@@ -1,0 +1,185 @@
+"""Serves Starlette routes and mounted ASGI applications under the rules of the API.
+
+Starlette selects the route. The pipeline then treats the application like the handler of an
+endpoint: `AsgiCall` runs it in a task, and turns the messages that it sends into an `ApiResponse`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+from starlette import routing
+from starlette.datastructures import URLPath
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from registry.http.api import ApiRequest, ApiResponse, HttpError
+from registry.http.asgi import decode_headers, respond
+from registry.http.operations import Operation
+from registry.http.pipeline import RequestPipeline
+from registry.http.routing import Match, RoutedPattern
+from registry.values import limits
+
+#: A body of known length is collected up to this size, so that it can be compressed.
+_COLLECTED_BYTES_MAX = 4 << 20
+
+#: The server frames a response itself.
+_SERVERS_HEADERS = ("Connection", "Date", "Transfer-Encoding")
+
+#: A body with one of these headers must leave unchanged.
+_ENCODING_HEADERS = ("Content-Encoding", "Content-Range")
+
+
+def pattern_of(route: routing.Route | routing.Mount) -> str:
+    """Return the fixed start of a route's path, which names it in metrics and logs."""
+    return route.path_format.partition("{")[0]
+
+
+class AsgiCall:
+    """One request to an ASGI application. `tasks` holds its task until that ends."""
+
+    def __init__(self, scope: Scope, tasks: set[asyncio.Task[None]]) -> None:
+        self._scope, self._tasks = scope, tasks
+        self._task: asyncio.Task[None] | None = None
+        #: What the application sends, then its error or None. It waits for a slow client here.
+        self._sent = asyncio.Queue[Message | Exception | None](maxsize=1)
+        self._is_complete = asyncio.Event()
+        self._has_read_body = False
+
+    async def response(
+        self,
+        app: ASGIApp,
+        request: ApiRequest,
+        body_bytes_max: int = limits.BODY.maximum,
+        **more_scope: Any,
+    ) -> ApiResponse:
+        """Start the application and return its response. Raises what the application raises."""
+        scope = {
+            **self._scope,
+            "asgi": {"version": "3.0", "spec_version": "2.4"},  # a disconnect cancels it
+            "extensions": {},
+            # The pipeline compresses.
+            "headers": [each for each in self._scope["headers"] if each[0] != b"accept-encoding"],
+            **more_scope,
+        }
+        receive = partial(self._receive, request.body_parts(body_bytes_max))
+        self._task = asyncio.get_running_loop().create_task(self._run(app, scope, receive))
+        self._tasks.add(self._task)
+        self._task.add_done_callback(self._tasks.discard)
+        start = await self._next()
+        headers = [(name.title(), text) for name, text in decode_headers(start.get("headers", ()))]
+        found = dict(headers)
+        size = found.get("Content-Length")
+        is_plain = size is not None and found.keys().isdisjoint(_ENCODING_HEADERS)
+        body = await self._collect() if is_plain or start["status"] in (204, 304) else b""
+        response = ApiResponse(start["status"], content_type=found.get("Content-Type", ""))
+        dropped = {"Content-Type", *_SERVERS_HEADERS}
+        if self._is_complete.is_set() and (body or request.method != "HEAD"):
+            response.body = body
+            dropped.add("Content-Length")
+            if response.status == 500:
+                await self._next()  # Starlette sends a 500 first, and then raises the reason
+        else:
+            response.stream = self._stream(body)
+            response.is_endless = response.content_type.startswith("text/event-stream")
+        response.headers = [each for each in headers if each[0] not in dropped]
+        return response
+
+    def close(self) -> None:
+        """Cancel the application, unless it has responded: then its background tasks go on."""
+        if self._task is not None and not self._is_complete.is_set():
+            self._task.cancel()
+
+    async def _run(self, app: ASGIApp, scope: Scope, receive: Receive) -> None:
+        try:
+            await app(scope, receive, self._sent.put)
+        except Exception as error:  # `_next` raises it
+            await self._sent.put(error)
+        else:
+            await self._sent.put(None)
+
+    async def _receive(self, parts: AsyncIterator[bytes]) -> Message:
+        if not self._has_read_body and not self._is_complete.is_set():
+            try:
+                part = await anext(parts, None)
+            except HttpError as error:  # the application could answer it with another status
+                await self._sent.put(error)
+            else:
+                self._has_read_body = part is None
+                return {"type": "http.request", "body": part or b"", "more_body": part is not None}
+        await self._is_complete.wait()
+        return {"type": "http.disconnect"}
+
+    async def _next(self) -> Message:
+        message = await self._sent.get()
+        if isinstance(message, Exception):
+            raise message
+        return message or {}
+
+    async def _next_part(self) -> bytes:
+        message = await self._next()
+        if not message.get("more_body"):
+            self._is_complete.set()
+        return bytes(message.get("body", b""))
+
+    async def _collect(self) -> bytes:
+        body = bytearray()
+        while not self._is_complete.is_set() and len(body) <= _COLLECTED_BYTES_MAX:
+            body += await self._next_part()
+        return bytes(body)
+
+    async def _stream(self, collected: bytes) -> AsyncIterator[bytes]:
+        yield collected
+        while not self._is_complete.is_set():
+            yield await self._next_part()
+
+
+class ApiRoute(routing.BaseRoute):
+    """A Starlette route or mount whose requests pass the pipeline.
+
+    `serve` is the handler. It gets the call, which it starts, and the request. Without `methods`,
+    it gets requests with any method.
+    """
+
+    def __init__(
+        self,
+        pipeline: RequestPipeline,
+        route: routing.Route | routing.Mount,
+        serve: Callable[[AsgiCall, ApiRequest], Awaitable[ApiResponse]],
+        methods: Collection[str] = (),
+        operations: tuple[Operation, ...] = (),
+    ) -> None:
+        self._pipeline, self._route, self._serve = pipeline, route, serve
+        self._operations, self._pattern = operations, pattern_of(route)
+        self._methods = methods
+        self._tasks: set[asyncio.Task[None]] = set()
+        # A key may contain line breaks. Starlette would not match it, or would cut off the last.
+        route.path_regex = re.compile(route.path_regex.pattern, re.DOTALL)
+        described = dict.fromkeys(methods, operations)
+        pipeline.router.announce(RoutedPattern(self._pattern, {}, described))
+
+    def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
+        path = scope["raw_path"]
+        keeps_names = isinstance(self._route, routing.Route) and path.startswith(b"/v1/")
+        if not keeps_names and self._pipeline.router.redirect(path) is not None:
+            return routing.Match.NONE, {}  # the pipeline redirects it
+        return self._route.matches(scope)
+
+    def url_path_for(self, name: str, /, **path_params: Any) -> URLPath:
+        return self._route.url_path_for(name, **path_params)
+
+    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if isinstance(self._route, routing.Mount):
+            argument = scope["path"][len(scope["root_path"]) + 1 :]
+        else:
+            argument = str(next(iter(scope["path_params"].values()), ""))
+        methods = self._methods or (scope["method"],)
+        with closing(AsgiCall(scope, self._tasks)) as call:
+            handlers = dict.fromkeys(methods, partial(self._serve, call))
+            operations = dict.fromkeys(methods, self._operations)
+            endpoint = RoutedPattern(self._pattern, dict(handlers), operations)
+            await respond(self._pipeline, Match(endpoint, argument), scope, receive, send)
