@@ -52,6 +52,7 @@ from registry.server.reconcile import LocalServerFacts
 from registry.server.recovery import recover_from_file
 from registry.server.rpc.calls import WITH_TOKEN, CertificateCall
 from registry.server.rpc.network import NetworkSettings
+from registry.server.secrets.keeper import SecretSettings
 from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure, read_skipped
 from registry.state import cluster
@@ -264,7 +265,7 @@ class ServerRole(AgentRole):
                 self._issuer = CertificateIssuer(machine.reader, config)
             issued = self._issuer.context if self._issuer else None
             self.security = RpcSecurity(security_rules(config), accepting_issued=issued)
-            settings = server_settings(config, node_id, data_dir, self.security)
+            settings = server_settings(config, node_id, data_dir, self.security, plugins)
             engines = _LogEngines(plugins, config.first_engine)
             host = Host(
                 gossip=ServerGossip(settings.facts.as_member(), self.pools),
@@ -287,8 +288,7 @@ class ServerRole(AgentRole):
         self.backend, self.datacenters = self.server, self.server.datacenters
         self.pools.member_changes.subscribe(self.server.member_changed)
         ServerGauges(self.server, metrics)
-        self._plugins, self._secrets = plugins, config.secrets
-        self._renew_sealer()
+        self._plugins = plugins
 
     async def run(self) -> None:
         await self.server.run()
@@ -309,7 +309,6 @@ class ServerRole(AgentRole):
 
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))
-        self._renew_sealer()
 
     def backend_of_requests(self, config: AgentConfig) -> Backend:
         limit = RateLimit(config.limits.rpc_rate, config.limits.rpc_max_burst, time.monotonic)
@@ -334,16 +333,8 @@ class ServerRole(AgentRole):
         if self._issuer is not None:
             self._issuer.configure(agent.config)
         self.server.driver.reopen_log()
-        self._secrets = agent.config.secrets
-        self._renew_sealer()
-
-    def _renew_sealer(self) -> None:
-        """Drop all data keys, so that a rotated or removed key takes effect."""
         if (gate := self.server.gate) is not None:
-            secrets, services = self._secrets, self._plugins.key_services()
-            gate.secrets.configure(
-                services, secrets.key_service, secrets.key_file, secrets.prefixes
-            )
+            gate.secrets.configure(_secret_settings(agent.config, self._plugins))
 
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership, then close client connections so that clients use other servers.
@@ -417,7 +408,11 @@ def _open_state(
 
 
 def server_settings(
-    config: AgentConfig, node_id: str, data_dir: Path | None, security: RpcSecurity
+    config: AgentConfig,
+    node_id: str,
+    data_dir: Path | None,
+    security: RpcSecurity,
+    plugins: Plugins,
 ) -> ServerSettings:
     node = node_registration(config, node_id)
     facts = LocalServerFacts(
@@ -434,7 +429,7 @@ def server_settings(
         facts=facts,
         network=network_settings(config, node_id, security),
         raft=raft_settings(config),
-        acl=_acl_settings(config, data_dir) if config.acl.enabled else None,
+        acl=_acl_settings(config, data_dir, plugins) if config.acl.enabled else None,
         snapshot_directory=data_dir / "raft" / "snapshots" if data_dir else None,
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
@@ -481,13 +476,19 @@ class _LogEngines:
             log_mismatch(self._plugins, self._configured or "raft", self._in_use or "raft")
 
 
-def _acl_settings(config: AgentConfig, data_dir: Path | None) -> AclSettings:
+def _secret_settings(config: AgentConfig, plugins: Plugins) -> SecretSettings:
+    given = config.secrets
+    return SecretSettings(plugins.key_services(), given.key_service, given.key_file, given.prefixes)
+
+
+def _acl_settings(config: AgentConfig, data_dir: Path | None, plugins: Plugins) -> AclSettings:
     acl = config.acl
     ttl_s = min(acl.token_ttl_ns, acl.policy_ttl_ns) / SECOND
     return AclSettings(
         primary=config.primary_datacenter,
         default_policy=acl.default_policy,
         key_list_policy=acl.enable_key_list_policy,
+        secrets=_secret_settings(config, plugins),
         master_secret=acl.tokens.initial_management,
         data_dir=data_dir,
         replicates_tokens=acl.enable_token_replication,

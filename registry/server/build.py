@@ -79,6 +79,7 @@ from registry.server.rpc_handlers import (
     DatacenterHandlers,
     acl_replication,
 )
+from registry.server.secrets.keeper import SecretKeeper
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.validation import Validators
@@ -325,6 +326,7 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
     gate = Gate(
         machine,
         grants,
+        SecretKeeper(machine, acl.secrets),
         host.observer,
         datacenter=datacenter,
         default_policy=acl.default_policy,

@@ -78,6 +78,7 @@ class Gate:
         self,
         machine: StateMachine,
         grants: GrantSource,
+        secrets: SecretKeeper,
         observer: RightsObserver | None,
         *,
         datacenter: str,
@@ -93,7 +94,7 @@ class Gate:
         self._version = 0
         #: None unless this server records the use of rights.
         self.observer = observer
-        self.secrets = SecretKeeper(machine)
+        self.secrets = secrets
         self.recheck_s = grants.recheck_s
         machine.topics.listen(self._note_changes)
 

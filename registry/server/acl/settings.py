@@ -5,12 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from registry.server.secrets.keeper import SecretSettings
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AclSettings:
     primary: str  # the name of the primary datacenter
     default_policy: str = "allow"
     key_list_policy: bool = False
+    secrets: SecretSettings = field(default_factory=SecretSettings)
     master_secret: str = field(default="", repr=False)
     data_dir: Path | None = None
     replicates_tokens: bool = False

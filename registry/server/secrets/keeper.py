@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -53,25 +54,34 @@ _OPENED_PER_TURN: Final = 16
 _RESULTS_PER_TURN: Final = 2048
 
 
+@dataclass(frozen=True, slots=True)
+class SecretSettings:
+    """Which values are secret, and who wraps their data keys."""
+
+    services: Sequence[KeyService] = ()
+    #: The name of the service for new secrets.
+    service: str = "file"
+    key_file: str = ""
+    prefixes: Sequence[str] = ()
+
+
 class SecretKeeper:
     """The secret values of one server with access control."""
 
-    def __init__(self, machine: StateMachine) -> None:
+    def __init__(self, machine: StateMachine, settings: SecretSettings) -> None:
         self._reader = machine.reader
         #: False until there is a secret or a prefix. Reads and plain writes then skip the keeper.
         self.is_needed = bool(max_index(self._reader, SECRETS_INDEX))
         machine.topics.listen(self._note_changes)
-        self._sealer = Sealer((), "file", "")
-        self._prefixes: tuple[bytes, ...] = ()
+        self.configure(settings)
         #: Keys whose secret is proposed but not yet applied, with the number of such writes.
         self._pending: Counter[bytes] = Counter()
         self._opened = 0
 
-    def configure(
-        self, services: Iterable[KeyService], service: str, key_file: str, prefixes: Iterable[str]
-    ) -> None:
-        self._sealer = Sealer(services, service, key_file)
-        self._prefixes = tuple(prefix.encode() for prefix in prefixes)
+    def configure(self, settings: SecretSettings) -> None:
+        """Drops all data keys, so that a rotated or removed key takes effect."""
+        self._sealer = Sealer(settings.services, settings.service, settings.key_file)
+        self._prefixes = tuple(prefix.encode() for prefix in settings.prefixes)
         self.is_needed |= bool(self._prefixes)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:

@@ -7,8 +7,8 @@ import pytest
 from registry.errors import EngineUnavailable
 from registry.raft.shell.reports import LogStatus
 from registry.server.autopilot import AutopilotReport, Readiness, ServerHealth
-from registry.server.readiness import ask_voters, judge, own_readiness
-from registry.server.rpc.calls import ReadinessCall
+from registry.server.readiness import judge
+from registry.server.rpc.calls import AutopilotCall, ReadinessCall
 from support.servers import cluster_of
 
 DOWN = Readiness("does not answer")
@@ -72,7 +72,7 @@ async def test_the_leader_finds_a_server_that_died_a_moment_ago(engine: str) -> 
     async with cluster_of(3, engine=engine) as cluster:
         leader, dead = await cluster.leader(), await cluster.follower()
         await cluster.kill(dead)
-        found = await ask_voters(leader.server)
+        found = (await leader.server.ask(AutopilotCall(with_readiness=True))).readiness
         assert found[dead.id] == DOWN
         assert found[leader.id] == Readiness(unreached=(dead.id,))
 
@@ -82,7 +82,7 @@ async def test_a_server_reports_why_it_is_not_ready() -> None:
         only = await cluster.leader()
 
         async def problem(server_id: str = only.id, index: int = 1) -> str:
-            return (await own_readiness(only.server, ReadinessCall(server_id, index))).problem
+            return (await only.server.ask(ReadinessCall(server_id, index))).problem
 
         assert await problem() == ""
         assert await problem(index=1000) == "has not caught up with the log"
