@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import logging
 import re
+from argparse import ArgumentParser, Namespace
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol
@@ -30,16 +31,14 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol
 import msgspec
 import pluggy
 
+from registry.acl.rights import ALL_RIGHTS, Rights
+
 if TYPE_CHECKING:
-    from argparse import ArgumentParser, Namespace
     from asyncio import Task
 
     from httpx import AsyncClient
     from starlette.routing import Mount, Route
-
-    from registry.acl.rights import Rights
 else:
-    ArgumentParser = Namespace = Any  # an agent does not load argparse
     Mount = Route = Any  # the command line does not load Starlette
 
 PROJECT = "registry"
@@ -574,12 +573,6 @@ class DiscoveryProvider(msgspec.Struct, frozen=True, kw_only=True):
     validate: Callable[[Mapping[str, str]], Iterable[str]] = lambda arguments: ()
 
 
-def _all_rights() -> Rights:
-    from registry.acl.rights import ALL_RIGHTS  # late: the command line does not need it
-
-    return ALL_RIGHTS
-
-
 class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters for rendering a panel.
 
@@ -589,7 +582,7 @@ class PanelRequest(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     subject: str = ""
-    rights: Rights = msgspec.field(default_factory=_all_rights)
+    rights: Rights = ALL_RIGHTS
     query: Mapping[str, str] = {}
 
 

@@ -139,7 +139,7 @@ async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
 
 
 async def import_in_thread(name: str) -> ModuleType:
-    """Return a module. The first call imports it in a thread, so that the event loop goes on."""
+    """Return a large library. The first call imports it in a thread, not on the event loop."""
     if name not in _imported:
         _imported[name] = await asyncio.to_thread(import_module, name)
     return _imported[name]

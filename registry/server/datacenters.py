@@ -17,6 +17,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from statistics import median
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -178,7 +179,6 @@ def nearest_first(
     found: Iterable[DatacenterServers], own: str, here: Coordinate
 ) -> list[DatacenterServers]:
     """Sort by median round-trip time to the servers. The own datacenter is always first."""
-    from statistics import median  # late: most agents never sort datacenters
 
     def away_s(each: DatacenterServers) -> float:
         if each.name == own:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
@@ -14,15 +13,13 @@ from registry.server.consensus import log_status
 from registry.server.members import server_of
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.rpc.calls import ClusterHealth, HealthCall
+from registry.server.server import Server
 from registry.state.catalog.queries import CountUsage, Usage
 from registry.state.kv import ENTRIES as KV_ENTRIES
 from registry.state.mesh.entries import ENTRIES as CONFIG_ENTRIES
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values.members import MemberStatus
-
-if TYPE_CHECKING:
-    from registry.server.server import Server
 
 
 class ServerGauges:

@@ -25,6 +25,7 @@ import io
 import os
 import re
 import secrets
+import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -210,8 +211,6 @@ class FileSnapshots(SnapshotStore):
         if not _ID.fullmatch(meta.id):
             raise RemoteProtocolError(f"{meta.id!r} cannot be the id of a snapshot")
         with _translated("receive", meta.id):
-            import shutil  # late: as in `remove_tree`
-
             free = shutil.disk_usage(self._root).free
         # Twice its size: it is also copied into the store, before the old state can be deleted.
         if free < 2 * meta.size + _RESERVE_BYTES:

@@ -9,13 +9,13 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Mapping
-from importlib import import_module
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
 import msgspec
 
 from registry.hooks import LoginClaims, LoginRefused
+from registry.tasks import import_in_thread
 from registry.urls import shown_url
 
 logger = logging.getLogger("registry.server")
@@ -100,7 +100,7 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
 
 
 async def _request(settings: _Settings, path: str, body: object = None) -> _ApiObject:
-    httpx = await asyncio.to_thread(import_module, "httpx")  # late: keeps the start short
+    httpx = await import_in_thread("httpx")
     method, headers = "POST" if body else "GET", {"Authorization": f"Bearer {settings.token}"}
     try:
         async with (

@@ -19,6 +19,7 @@ import threading
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
+from importlib.resources import files
 from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -157,8 +158,6 @@ def _syntax_error(problem: Any) -> str:
 @cache
 def _parser() -> Lark:
     """Create the parser when the first filter arrives: most agents never need it."""
-    from importlib.resources import files
-
     from lark import Lark
 
     grammar = files(__package__).joinpath("filter.lark").read_text("utf-8")

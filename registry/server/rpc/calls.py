@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import tempfile
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -44,7 +45,6 @@ from registry.state.prepared import ExecuteQuery, Execution
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
 from registry.storage.store import Reader
-from registry.tasks import import_in_thread
 from registry.values.acl import AclReplicationStatus, Token
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
@@ -661,10 +661,9 @@ class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
 
     async def send(self, target: CallTarget) -> StateDump:
         """Fetch the whole dump. Returns when all of it has arrived."""
-        tempfile = await import_in_thread("tempfile")  # only snapshots need it
         opened = decode(await target.call(self.method, self.body()), DumpOpened)
         handle = encode(DumpHandle(opened.handle))
-        file: IO[bytes] = tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)
+        file: IO[bytes] = tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)  # noqa: SIM115
         try:
             while piece := await target.call(DUMP_NEXT, handle):
                 await asyncio.to_thread(file.write, piece)
