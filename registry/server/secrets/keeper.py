@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from registry.acl.rights import Need, Rights
 from registry.errors import SecretUnavailable
 from registry.hooks import KeyService
-from registry.server.secrets.sealing import Sealer
 from registry.state.base import Command, Query, Refused, max_index
 from registry.state.key_listings import KvList
 from registry.state.kv import (
@@ -80,6 +79,8 @@ class SecretKeeper:
 
     def configure(self, settings: SecretSettings) -> None:
         """Drops all data keys, so that a rotated or removed key takes effect."""
+        from registry.server.secrets.sealing import Sealer  # loads cryptography
+
         self._sealer = Sealer(settings.services, settings.service, settings.key_file)
         self._prefixes = tuple(prefix.encode() for prefix in settings.prefixes)
         self.is_needed |= bool(self._prefixes)
