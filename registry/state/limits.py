@@ -21,7 +21,7 @@ from registry.state.txn import Txn, value_writes
 from registry.values.limits import KEY, validate_copied_tags, validate_sizes
 from registry.values.value_room import USUAL
 
-#: These only name what is stored, which an earlier version may have accepted with any size.
+#: These only name what is stored, which may have any size in a snapshot of 0.x.
 _ABOUT_STORED: Final = frozenset(
     {KvDelete, KvDeleteCas, KvDeleteTree, KvUnlock, Deregister, DeleteConfigEntry}
     | {GiveOrder, EndOrders, ReportSources, StoreReplicas, DropReplicas}

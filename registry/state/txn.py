@@ -48,8 +48,7 @@ OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
 #: the command.
 READ_KEYS_MAX: Final = 4096
 READ_BYTES_MAX: Final = 4 << 20
-#: The values that all get operations may return. Only values above the usual size can exceed it,
-#: so no command of an earlier version changes its meaning.
+#: The values that all get operations may return. Only values above the usual size can exceed it.
 GET_BYTES_MAX: Final = 144 << 20
 
 TOO_MANY: Final = "Transaction contains too many operations"

@@ -142,7 +142,7 @@ class Reads:
             limits.validate_sizes(query)
         except TooLarge:
             if not (await self._answer(query, options, token)).value:
-                raise  # otherwise an earlier version has stored that name
+                raise  # otherwise that name came with a snapshot of 0.x
 
     async def _sleep(
         self, access: Gate, query: Query, token: str, data: Waiter, deadline: float

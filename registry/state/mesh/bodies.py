@@ -238,7 +238,7 @@ def _unset(field: Setting) -> Any:
 def shown_settings(kind: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of a stored entry in order.
 
-    Entries stored by earlier versions lack some fields that are always shown, and have durations in
+    Entries from snapshots of 0.x lack some fields that are always shown, and have durations in
     nanoseconds.
     """
     shown: dict[str, Any] = {}

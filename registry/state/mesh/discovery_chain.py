@@ -58,7 +58,7 @@ class _Target(NamedTuple):
         )
 
 
-# Earlier versions did not validate entries. A value of the wrong type counts as missing.
+# A snapshot of 0.x may have invalid entries. A value of the wrong type counts as missing.
 
 
 def text_field(settings: EntryFields, field: str) -> str:

@@ -32,7 +32,6 @@ from registry.raft.shell.settings import RaftSettings
 from registry.server.recovery import INFO_FILE, PEERS_FILE, read_peers, recover_from_file
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine, encode_command
-from registry.storage.format import FORMAT_KEY
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Store
@@ -367,14 +366,12 @@ async def test_a_recovered_server_reads_its_cluster_id_from_disk(lost: dict[str,
 def stop_in_migration(disk: Disk, stage: str) -> None:
     """Write the log of a server that stopped at this stage of a migration to an engine."""
     disk.write_log(command(b"k", b"raft"))
-    assert disk.store.get(FORMAT_KEY) is None
     if stage == "before":
         return
     log, segment = DiskLog(disk.store), Segment(1, "lost", "log", LogPosition(3, 3))
     sealed = Configuration(THREE.servers, 3, segment)
     seal = Entry(3, 3, EntryKind.CONFIGURATION, encode_configuration(sealed))
     log.save(None, [seal, Entry(4, 4, EntryKind.NOOP)])
-    assert disk.store.get(FORMAT_KEY) == b"2"
     if stage != "sealed":
         StateMachine(disk.store).apply(log.entries(1, 4, 1 << 20))
         log.finish_install(SnapshotMeta("3-3", 3, 3, sealed))
