@@ -26,12 +26,11 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.errors import NotLeader
 from registry.http.api import LAST_CONTACT, ApiRequest, ApiResponse, Render, read_and_render
 from registry.http.kept.table import AnswerTable, KeptAnswer, Question
-from registry.server.reading.answer_source import AnswerSource, lasting_topics
+from registry.server.reading.answer_source import CACHED_QUERIES, AnswerSource, invalidation_topics
 from registry.server.reading.reads import Reads
 from registry.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
-from registry.state.topics import Topic
 
 #: A response; or a quorum round, after which there may be one; or None.
 Repetition = ApiResponse | asyncio.Future[None] | None
@@ -47,7 +46,6 @@ class _Read(msgspec.Struct, frozen=True):
     query: Query
     render: Render
     question: Question
-    topics: tuple[Topic, ...]
 
 
 class _Blocking(msgspec.Struct, frozen=True):
@@ -143,12 +141,12 @@ class KeptAnswers:
         self, request: ApiRequest, query: Query, options: ReadOptions, render: Render
     ) -> ApiResponse:
         """The `Responder` of the cache: return `render` of the query's result."""
-        agent, topics = request.agent, lasting_topics(query)
-        if topics is None or agent.datacenter != self._datacenter:
+        agent = request.agent
+        if type(query) not in CACHED_QUERIES or agent.datacenter != self._datacenter:
             return await read_and_render(request, query, options, render)
         encoding = request.headers.get("accept-encoding")
         question = request.path, request.query.unblocked, agent.token, encoding
-        read = _Read(request, query, render, question, topics)
+        read = _Read(request, query, render, question)
         if options.min_index:
             response = await self._watch(read, options)
         else:
@@ -189,14 +187,15 @@ class KeptAnswers:
             return await self._unkept(read, options)
         self._misses += 1
         pattern, index = read.request.pattern, source.machine.applied_index
-        kept = KeptAnswer(read.question, pattern, options, read.topics, rights, index)
+        topics = invalidation_topics(read.query, source.machine.reader)
+        kept = KeptAnswer(read.question, pattern, options, topics, rights, index)
         self._table.add(kept)
         try:
             result = await agent.read(read.query, options)
             is_usual = result.known_leader and result.mode == options.mode
             if not is_usual or source.may_show_secret(read.query, result.value):
                 self._table.drop(kept)
-            elif read.topics and result.value:  # an empty answer has the index of its whole table
+            elif topics and result.value:  # an empty answer has the index of its whole table
                 kept.applied_index = None
             await self._fill(kept, read, result)
         except BaseException:

@@ -16,13 +16,19 @@ from registry.server.reading.reads import Reads
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
-from registry.state.catalog.records import service_topic
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import REAPED_TOPIC, KvGet
 from registry.state.machine import StateMachine
-from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
+from registry.state.topics import Topic, kv_prefix_topic
+from registry.storage.store import Reader
 
-_CATALOG: Final = tuple(map(table_topic, ("nodes", "services", "checks")))
+#: The queries whose answers are cached and shared.
+CACHED_QUERIES: Final = frozenset(
+    {
+        *(KvGet, KvList, KvKeys, ListNodes, ListServices, ServiceNodes),
+        *(NodeChecks, ServiceChecks, ChecksInState, ServiceHealth),
+    }
+)
 
 #: Each written key is looked up once for each length of a kept prefix, and any client can add
 #: lengths. So a longer prefix is dropped by the changes under its first bytes.
@@ -32,24 +38,19 @@ PREFIX_BYTES_MAX: Final = 64
 _UNCHECKED: Final = object()
 
 
-def lasting_topics(query: Query) -> tuple[Topic, ...] | None:
-    """The topics of each change of a non-empty answer, also of its index alone.
+def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
+    """The topics that drop a non-empty answer from the cache: those of the query.
 
-    `Query.topics` is not enough: it leaves out changes that need not wake a reader. Without topics,
-    any write may change the answer. None means that answers of this query are never shared.
+    Without topics, any write drops it.
     """
-    match query:
-        case KvGet():
-            return (kv_topic(query.key),)
-        case KvList() | KvKeys():
-            return kv_prefix_topic(query.prefix[:PREFIX_BYTES_MAX]), REAPED_TOPIC
-        case ServiceHealth() | ServiceNodes():
-            return () if query.near or query.connect else (service_topic(query.name),)
-        case ListNodes() | ServiceChecks() | ChecksInState():
-            return () if query.near else _CATALOG
-        case ListServices() | NodeChecks():
-            return _CATALOG
-    return None
+    # Coordinates wake no readers. Finding the topics of mesh proxies costs as much as the read.
+    if getattr(query, "near", "") or getattr(query, "connect", False):
+        return ()
+    match topics := query.topics(reader):
+        case [("kv-prefix", bytes(prefix))]:
+            # Removing a tombstone wakes no reader, but may change the index of a listing.
+            return kv_prefix_topic(prefix[:PREFIX_BYTES_MAX]), REAPED_TOPIC
+    return topics
 
 
 class AnswerSource:
