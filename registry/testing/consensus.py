@@ -77,7 +77,12 @@ class InstantBackend:
         self.machine = machine or StateMachine(MemoryStore())
         self._consensus = AlwaysLeader(self.machine)
         self._reads = Reads(
-            self.machine, self._consensus, hold_timeout_s=1.0, access=None, has_own_checks=None
+            self.machine,
+            self._consensus,
+            hold_timeout_s=1.0,
+            access=None,
+            other_gates=None,
+            has_own_checks=None,
         )
         #: The function that answers each type of call. Tests may replace them.
         self.answers: dict[type[Call[Any]], Callable[[Any], Any]] = {

@@ -62,7 +62,7 @@ class Reads:
         *,
         hold_timeout_s: float,
         access: Gate | None,
-        other_gates: OtherGates | None = None,
+        other_gates: OtherGates | None,
         has_own_checks: asyncio.Event | None,
     ) -> None:
         """`access` is None while access control is off. Only then `other_gates` matters.

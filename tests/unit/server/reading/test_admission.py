@@ -32,7 +32,9 @@ async def test_reads_and_the_cache_follow_the_same_rules(
     """`barrier` is the argument of the barrier that the read must pass, or None."""
     machine = StateMachine(MemoryStore())
     consensus = AlwaysLeader(machine)
-    reads = Reads(machine, consensus, hold_timeout_s=1.0)
+    reads = Reads(
+        machine, consensus, hold_timeout_s=1.0, access=None, other_gates=None, has_own_checks=None
+    )
     read_barrier = AsyncMock(side_effect=NotLeader(None))
     with patch.multiple(
         consensus,

@@ -135,6 +135,7 @@ async def test_only_the_changed_row_is_encoded_again(
             AlwaysLeader(replica.machine),
             hold_timeout_s=1.0,
             access=None,
+            other_gates=None,
             has_own_checks=None,
         ),
         shown.append,

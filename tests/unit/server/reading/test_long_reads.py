@@ -150,7 +150,12 @@ async def test_a_long_read_restarts_when_the_state_is_replaced() -> None:
     for replica, value in ((old, b"old"), (new, b"new")):
         replica.apply_all([KvSet(key=b"%d" % number, value=value) for number in range(ROWS)])
     reads = Reads(
-        old.machine, AlwaysLeader(old.machine), hold_timeout_s=1.0, access=None, has_own_checks=None
+        old.machine,
+        AlwaysLeader(old.machine),
+        hold_timeout_s=1.0,
+        access=None,
+        other_gates=None,
+        has_own_checks=None,
     )
     with every_read_is_long():
         async with asyncio.TaskGroup() as group:
@@ -168,6 +173,7 @@ async def test_a_change_during_a_long_read_wakes_it() -> None:
         AlwaysLeader(replica.machine),
         hold_timeout_s=1.0,
         access=None,
+        other_gates=None,
         has_own_checks=None,
     )
     options = ReadOptions(min_index=replica.machine.index, wait_ms=600_000)
