@@ -70,7 +70,7 @@ DISK_RULES = {
     ),
     "record-checksum": Rule(
         "an agent accepts a registration with a flipped bit",
-        [(record_file._read_line, "if found and", "if False and")],
+        [(record_file._read_line, "found[1] != checksum(line[1 : found.start()])", "False")],
         Seed(1, "--seconds 30 --servers 1 --faults damaged_file failing_files"),
     ),
     "torn-record": Rule(

@@ -24,7 +24,6 @@ RESTORE_RULES = {
         [
             (encode_command, "_command_bounds(type(command)).decode(raw)", "pass"),
             (StateMachine._apply_command, "return self._failed(entry, error)", "raise"),
-            (prepare_restore, "return OUTDATED", "return command"),  # the command that raised
         ],
         Seed(4, "--seconds 30 --faults extreme_commands"),
     ),

@@ -46,7 +46,7 @@ _NUMBERS = (*INTEGERS, 2**64, "1e308", "1e999")
 _WRONG_ROWS = (
     *(
         {STATE + encode_parts(table, "wrong"): value}
-        for table in ("kv", "kv-expiry", "sessions", "catalog.nodes", "level", "no such table")
+        for table in ("kv", "kv-expiry", "sessions", "catalog.nodes", "feature-level", "unknown")
         for value in (b"", b"\xc1", b"\x91\x01")
     ),
     key_row("wrong", index=-1),
