@@ -102,6 +102,8 @@ NEVER_WAIT = {
 }
 #: Endpoints that watch the agent's own state, not the replicated state. Tested with the agent.
 OF_THE_AGENT = {"/v1/agent/service/{service}", "/v1/event/list"}
+#: These exist only with `auto_encrypt`, and `test_auto_encrypt.py` shows that they wait.
+OF_THE_AUTHORITY = {"/v1/connect/ca/roots", "/v1/agent/connect/ca/roots"}
 
 
 def endpoints_with_index() -> Iterator[str]:
@@ -114,7 +116,7 @@ def endpoints_with_index() -> Iterator[str]:
 def test_every_blocking_endpoint_is_covered() -> None:
     # Those of access control show only the result of their query, which `test_watchers.py` covers.
     found = {each for each in endpoints_with_index() if not each.startswith("/v1/acl/")}
-    assert found == set(URLS) | NEVER_WAIT | OF_THE_AGENT
+    assert found == set(URLS) | NEVER_WAIT | OF_THE_AGENT | OF_THE_AUTHORITY
 
 
 class Answer(NamedTuple):
