@@ -19,6 +19,7 @@ from registry.errors import RegistryError
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
+from registry.server.access import usage_calls
 from registry.server.rpc import calls
 from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.raft_transport import encode_message
@@ -158,13 +159,15 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
     yield messages.TimeoutNow(**who)
 
 
-def _kinds_of(base: Any) -> list[Any]:
-    below = [kind for each in base.__subclasses__() for kind in _kinds_of(each)]
-    return [base, *below] if hasattr(base, "method") else below
+def server_methods() -> list[str]:
+    """The RPC methods of a server's endpoint."""
+    values = (*vars(calls).values(), *vars(usage_calls).values())
+    kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
+    sent = [each for each in kinds if issubclass(each, calls.Call)]
+    return list(ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), sent).handlers())
 
 
-_ENDPOINT = ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), _kinds_of(calls.Call))
-METHODS = (*_ENDPOINT.handlers(), "raft", "", "no such method")
+METHODS = (*server_methods(), "raft", "", "no such method")
 
 
 def calls_with_garbage(target: Target) -> None:

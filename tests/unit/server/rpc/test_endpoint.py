@@ -13,11 +13,11 @@ import pytest
 from registry.errors import RegistryError
 from registry.rpc.connection import Connection, dial
 from registry.rpc.stream import Hello
-from registry.server.rpc import calls
-from registry.server.rpc.endpoint import ServerCalls
+from registry.server.rpc import calls, identification
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import encode_command, encode_query
 from support.servers import LocalCluster, cluster_of
+from support.strangers.server_port import server_methods
 
 EXTREMES = (0, 1, -1, 2**31, 2**63 - 1, -(2**63), 2**64 - 1)
 LONG = "x" * 1_000_000
@@ -65,7 +65,7 @@ def bodies(method: str) -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def methods() -> list[str]:
-    return list(ServerCalls(None).handlers())  # type: ignore[arg-type]
+    return server_methods()
 
 
 @pytest.fixture
@@ -90,6 +90,7 @@ async def test_garbage_from_an_unknown_caller_does_not_harm_the_cluster(
     cluster: LocalCluster, methods: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = await cluster.leader()
+    assert set(leader.network.rpc.handlers) == {*methods, identification.METHOD}
     term, servers = leader.driver.term, leader.driver.configuration.servers
     bad: list[str] = []
     for server in (leader, await cluster.follower()):
