@@ -1,10 +1,10 @@
 """The HTTP server: listens on every configured address and closes connections that time out.
 
 uvicorn accepts connections and gives each to an `ApiProtocol`, or to its own protocol class if
-`http_config.protocol` says so. This module starts and stops uvicorn step
-by step, because `uvicorn.Server.serve` would take over the agent's signals, wake ten times a second
-and delay every restart. HTTPS has a `Listener` instead: uvicorn neither counts a connection during
-its handshake, nor limits the time of that.
+`http_config.protocol` says so. This module starts and stops it step by step, because
+`uvicorn.Server.serve` would take over the agent's signals, wake ten times a second and delay every
+restart. With `ApiProtocol`, HTTPS has a `Listener` instead: uvicorn neither counts a connection
+during its handshake, nor limits the time of that.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import httpx
+import msgspec
 import pytest
 from openapi_spec_validator import validate
 from starlette.applications import Starlette
@@ -45,7 +46,7 @@ def protocol(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-def plugin_with(*routes: HttpRoute) -> object:
+def plugin_with(*routes: HttpRoute) -> SimpleNamespace:
     return SimpleNamespace(registry_http_routes=hookimpl(lambda: routes))
 
 
@@ -354,3 +355,26 @@ async def test_a_mounted_application_has_its_lifespan() -> None:
         assert "ZeroDivisionError" in (await agent.http.get("/v1/agent/plugins")).text
         assert events == ["start"]
     assert events == ["start", "stop"]
+
+
+async def test_a_reload_begins_and_ends_a_lifespan() -> None:
+    events = []
+
+    @asynccontextmanager
+    async def lifespan(app: Starlette) -> AsyncIterator[None]:
+        events.append("start")
+        yield
+        events.append("stop")
+
+    class Settings(msgspec.Struct):
+        word: str
+
+    app = Starlette(routes=[Route("/a", echo)], lifespan=lifespan)
+    plugin = plugin_with(HttpRoute(Mount("/v1/mine", app)))
+    plugin.registry_settings = hookimpl(lambda: Settings)
+    async with agent_in_process({"mine": plugin}) as agent:
+        for settings, status in (({"mine": {"word": "a"}}, 200), ({}, 404)) * 2:
+            agent.write_config("mine.json", {"plugins": {"settings": settings}})
+            assert (await agent.http.put("/v1/agent/reload")).status_code == 200
+            assert (await agent.http.get("/v1/mine/a")).status_code == status
+        assert events == ["start", "stop"] * 2

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -118,6 +119,19 @@ async def test_an_unchanged_file_is_304(known: str, ours: Path) -> None:
         os.utime(ours / "index.html", (0, 0))
         changed = await client.get("/ui/", headers={"If-None-Match": known.format(tag=tag)})
     assert changed.status_code == (304 if known == "*" else 200)
+
+
+async def test_a_file_with_the_same_size_and_date_gets_a_new_tag(ours: Path) -> None:
+    async with browser(enabled=True) as client:
+        headers: dict[str, str] = {}
+        for text in ("first", "other"):
+            (ours / "a.txt").write_text(text)
+            os.utime(ours / "a.txt", (0, 0))
+            answer = await client.get("/ui/a.txt", headers=headers)
+            assert answer.text == text
+            headers = {"If-None-Match": answer.headers["ETag"]}
+            assert (await client.get("/ui/a.txt", headers=headers)).status_code == 304
+            await asyncio.sleep(0.02)  # the clock of a file system is coarse
 
 
 async def test_the_page_contains_its_base_path(ours: Path) -> None:
