@@ -7,18 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from registry.agent.checks import (
-    alias,
-    docker,
-    grpc,
-    h2ping,
-    http,
-    os_service,
-    script,
-    tcp,
-    ttl,
-    udp,
-)
+from registry.agent.checks.builtin import CHECK_TYPES
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.config.formats import load_hcl, load_json
 from registry.hooks import (
@@ -47,8 +36,7 @@ def registry_storage_engines() -> list[StorageEngine]:
 
 @hookimpl
 def registry_check_types() -> list[CheckType]:
-    modules = (grpc, http, ttl, tcp, alias, docker, script, udp, h2ping, os_service)
-    return [module.CHECK_TYPE for module in modules]
+    return list(CHECK_TYPES)
 
 
 @hookimpl

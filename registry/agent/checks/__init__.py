@@ -1,7 +1,7 @@
 """Health checks.
 
-Each type of check is one module. It ends with its `CHECK_TYPE`, like those of plugins. The fields
-of its definitions are in `registry.config.check_types`.
+Each type of check is one module. It ends with its `CHECK_TYPE`, like those of plugins. `builtin`
+lists them. Fields that are attributes of `CheckDefinition` are in `registry.config.check_types`.
 
 `base` defines what a check receives from the agent, and its optional methods. `scheduler` decides
 when a check runs and which results count. `registry.agent.local` stores the results.

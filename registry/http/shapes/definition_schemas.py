@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from registry.config.check_types import BUILTIN
+from registry.agent.checks.builtin import CHECK_TYPES
 from registry.config.decoding import ListKind, MapKind, ObjectKind, ValueKind
 from registry.config.definition_reader import check_kind, service_kind
 from registry.http.operations import TEXT
@@ -26,12 +26,12 @@ _KINDS: Final[Mapping[str, Any]] = {
 
 
 def service_schema() -> dict[str, Any]:
-    return _schema(service_kind(BUILTIN)) | {"required": ["Name"]}
+    return _schema(service_kind(CHECK_TYPES)) | {"required": ["Name"]}
 
 
 def check_schema() -> dict[str, Any]:
     """Return the schema of a check. Plugins may add fields."""
-    schema = _schema(check_kind(BUILTIN))
+    schema = _schema(check_kind(CHECK_TYPES))
     return schema | {"required": ["Name"], "additionalProperties": True}
 
 

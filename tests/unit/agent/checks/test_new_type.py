@@ -1,4 +1,4 @@
-"""A new check type is one module and one line in the list of the built-in types."""
+"""A new check type is one module, and its name in the list of the built-in types."""
 
 from __future__ import annotations
 
@@ -58,8 +58,9 @@ asyncio.run(use())
 def test_a_new_type_is_known_everywhere(tmp_path: Path) -> None:
     copy = shutil.copytree(Path(registry.__file__).parent, tmp_path / "registry")
     (copy / "agent/checks/redis.py").write_text(MODULE)
-    types = copy / "agent/checks/__init__.py"
-    types.write_text(types.read_text().replace('    "tcp",\n', '    "tcp",\n    "redis",\n'))
+    builtins = copy / "agent/checks/builtin.py"
+    listed = builtins.read_text().replace("    tcp,\n", "    redis,\n    tcp,\n")
+    builtins.write_text(listed.replace("os_service)", "os_service, redis)"))
 
     def run(*arguments: str) -> subprocess.CompletedProcess[str]:
         environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
