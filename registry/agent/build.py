@@ -103,7 +103,9 @@ class Resources:
         self.plugins = startup.plugins
         self.metrics = Metrics.from_config(config)
         declare_well_known(config, self.metrics)
-        self.plugins.count_in(self.metrics)
+        self.plugins.events.subscribe(
+            lambda event: self.metrics.count(event.metric, plugin=event.plugin, hook=event.hook)
+        )
         self.data_dir = None if config.dev_mode or not config.data_dir else Path(config.data_dir)
         if self.data_dir is not None:
             prepare_data_directory(self.data_dir)

@@ -30,6 +30,7 @@ from registry.agent.telemetry.server_gauges import ServerGauges
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Overloaded, RegistryError
 from registry.hooks import ExternalLog
+from registry.membership.shell.pool import GossipPool
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_mismatch, log_opener
 from registry.private_files import remove_tree
@@ -101,9 +102,6 @@ class AgentRole:
 
     def pools_started(self) -> None:
         """Start using the members and the keys of the pools, which are running now."""
-        self.security.lan_keys = self.pools.lan.keys
-        if self.pools.wan is not None:
-            self.security.wan_keys = self.pools.wan.keys
         self.security.keys_loaded.set()
 
     def use_plugins(self, plugins: Plugins) -> None:
@@ -145,7 +143,11 @@ class ClientRole(AgentRole):
         self._datacenter = config.datacenter
         self._is_update_due = False
         self._is_open_unreported = not config.acl.enabled
-        self.security = RpcSecurity(security_rules(config))
+        settings = lan_settings(config, node_id, data_dir, metrics)
+        lan = GossipPool(replace(settings, known_servers=self._cluster.servers))
+        self.security = RpcSecurity(
+            security_rules(config), lan_keys=lan.keys, wan_keys=tuple, keys_loaded=asyncio.Event()
+        )
         self._connections = Pool(
             Hello(datacenter=config.datacenter, node=config.node_name),
             RpcPoolSettings(security=self.security, backoff_max_s=OUTAGE_S_MAX),
@@ -159,12 +161,8 @@ class ClientRole(AgentRole):
             burst=config.limits.rpc_max_burst,
             count=metrics.count,
         )
-        lan = lan_settings(config, node_id, data_dir, metrics)
         self.pools = Pools(
-            replace(lan, known_servers=self._cluster.servers),
-            None,
-            datacenter=config.datacenter,
-            ask_server_for_keys=self.backend.ask,
+            lan, None, datacenter=config.datacenter, ask_server_for_keys=self.backend.ask
         )
         self.pools.member_changes.subscribe(self._member_changed)
 
@@ -263,8 +261,13 @@ class ServerRole(AgentRole):
                 from registry.agent.encryption.issuer import CertificateIssuer  # loads cryptography
 
                 self._issuer = CertificateIssuer(machine.reader, config)
-            issued = self._issuer.context if self._issuer else None
-            self.security = RpcSecurity(security_rules(config), accepting_issued=issued)
+            self.security = RpcSecurity(
+                security_rules(config),
+                lan_keys=self.pools.lan.keys,
+                wan_keys=self.pools.wan.keys if self.pools.wan else tuple,
+                keys_loaded=asyncio.Event(),
+                accepting_issued=self._issuer.context if self._issuer else None,
+            )
             settings = server_settings(config, node_id, data_dir, self.security, plugins)
             engines = _LogEngines(plugins, config.first_engine)
             host = Host(
@@ -446,8 +449,10 @@ def server_settings(
 def _server_pools(
     config: AgentConfig, node_id: str, data_dir: Path | None, metrics: Metrics
 ) -> Pools:
-    lan = lan_settings(config, node_id, data_dir, metrics)
-    wan = wan_settings(config, node_id, data_dir, metrics) if config.ports.serf_wan > 0 else None
+    lan = GossipPool(lan_settings(config, node_id, data_dir, metrics))
+    wan = None
+    if config.ports.serf_wan > 0:
+        wan = GossipPool(wan_settings(config, node_id, data_dir, metrics))
     return Pools(lan, wan, datacenter=config.datacenter, ask_server_for_keys=None)
 
 

@@ -18,10 +18,11 @@ from registry.plugins import guards
 from registry.plugins.applications import GuardedRoute
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.fields import answer_error
-from registry.plugins.record import BUILTIN, Counters, PluginRecord
+from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
 from registry.plugins.shown_settings import shown_settings
 from registry.plugins.threads import CLOSE_LIMIT_S
+from registry.values.publisher import Publisher
 
 logger = logging.getLogger("registry.plugins")
 
@@ -42,6 +43,8 @@ class Plugins:
     """All plugins of this process, created by `load`. Each plugin contributes only once."""
 
     def __init__(self) -> None:
+        #: Calls and errors, for the metrics. Those need the configuration, which needs the plugins.
+        self.events = Publisher[HookEvent]()
         # One manager per plugin: a call reaches only that plugin, and a registration that fails
         # half-way leaves nothing behind.
         self._managers: dict[str, pluggy.PluginManager] = {}
@@ -129,11 +132,6 @@ class Plugins:
         for thread in ending:
             if thread is not None:
                 thread.join(max(0.0, deadline - time.monotonic()))
-
-    def count_in(self, counters: Counters) -> None:
-        """Count calls and errors in `counters` from now on (`plugin.calls`, `plugin.errors`)."""
-        for record in self._records.values():
-            record.counters = counters
 
     # -- settings
 
@@ -434,7 +432,7 @@ class Plugins:
         while unique in self._records:
             number += 1
             unique = f"{name} ({number})"
-        record = PluginRecord(unique, source, version)
+        record = PluginRecord(unique, source, version, on_event=self.events.publish)
         self._records[unique] = record
         if number > 1:
             other = self._records[name].source
@@ -444,7 +442,9 @@ class Plugins:
         return record
 
     def _load(self, found: FoundPlugin) -> None:
-        importing = PluginRecord(found.name, found.source, found.version)
+        importing = PluginRecord(
+            found.name, found.source, found.version, on_event=self.events.publish
+        )
         try:
             plugin = importing.call_now("load", found.load, limit_s=LOAD_LIMIT_S)
         except RegistryError:

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from types import FrameType, TracebackType
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
@@ -53,10 +53,12 @@ _ErrorTypes = tuple[type[Exception], ...]
 _ExcInfo = tuple[type[BaseException], BaseException, TracebackType]
 
 
-class Counters(Protocol):
-    """Counts calls and errors; implemented by the agent's metrics."""
+class HookEvent(NamedTuple):
+    """A call of a plugin's hook, its failure, or the start of its pause."""
 
-    def count(self, name: str, amount: float = 1, **labels: str) -> None: ...
+    metric: str  # the name of the counter
+    plugin: str
+    hook: str
 
 
 @dataclass(slots=True)
@@ -104,7 +106,7 @@ class PluginRecord:
     calls: int = 0
     seconds: float = 0.0
     breakers: dict[str, Breaker] = field(default_factory=dict)
-    counters: Counters | None = None
+    on_event: Callable[[HookEvent], None] = field(kw_only=True)
     threads: PluginThreads = field(init=False)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
@@ -257,8 +259,7 @@ class PluginRecord:
             self._count("plugin.breaker_opened", hook)
 
     def _count(self, metric: str, hook: str) -> None:
-        if self.counters is not None:
-            self.counters.count(metric, plugin=self.name, hook=hook)
+        self.on_event(HookEvent(metric, self.name, hook))
 
     def report(self) -> dict[str, Any]:
         """The record as JSON data, for `GET /v1/agent/plugins`."""

@@ -56,19 +56,23 @@ class SecurityRules:
 
 @dataclass(eq=False)
 class RpcSecurity:
-    """Shared by the listener and all pools of an agent. The default protects nothing."""
+    """Shared by the listener and all pools of an agent."""
 
-    rules: SecurityRules = field(default_factory=SecurityRules)
+    rules: SecurityRules
     #: Return the current keys of the gossip pools, primary first.
-    lan_keys: Callable[[], Sequence[bytes]] = tuple
-    wan_keys: Callable[[], Sequence[bytes]] = tuple
+    lan_keys: Callable[[], Sequence[bytes]]
+    wan_keys: Callable[[], Sequence[bytes]]
     #: Set when the pools have read their keyrings.
-    keys_loaded: asyncio.Event = field(default_factory=asyncio.Event)
+    keys_loaded: asyncio.Event
     #: Returns the context for callers with an issued certificate; None: they are refused.
     #: Only a server that issues certificates has it.
     accepting_issued: Callable[[], ssl.SSLContext | None] | None = None
     #: Set when a handshake with a server fails.
     rejected: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @classmethod
+    def unprotected(cls) -> RpcSecurity:
+        return cls(SecurityRules(), lan_keys=tuple, wan_keys=tuple, keys_loaded=asyncio.Event())
 
     async def wait_for_keys(self) -> None:
         if self.rules.has_gossip_key:

@@ -115,7 +115,7 @@ class RpcServer:
     ) -> None:
         self.hello = hello
         self.settings = settings or RpcServerSettings()
-        self.security = self.settings.security or RpcSecurity()
+        self.security = self.settings.security or RpcSecurity.unprotected()
         self.handlers: dict[str, RpcHandler] = {}
         self.notices: dict[str, NoticeHandler] = {}
         self.count = recorder.count

@@ -246,7 +246,7 @@ class StateMachine:
         store: Store,
         *,
         skipped: Collection[tuple[int, int]] = (),
-        report: Callable[[ApplyFailure], None] = lambda failure: None,
+        report: Callable[[ApplyFailure], None],
     ) -> None:
         """`skipped` are the index and term of each entry to skip. `report` is called for each
         command that fails or is skipped."""

@@ -22,6 +22,7 @@ from registry.server.rpc.calls import (
     ServerFacts,
     TransferCall,
 )
+from registry.server.skipping import log_failure
 from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.machine import StateMachine, encode_command
@@ -74,7 +75,7 @@ class InstantBackend:
     """
 
     def __init__(self, machine: StateMachine | None = None) -> None:
-        self.machine = machine or StateMachine(MemoryStore())
+        self.machine = machine or StateMachine(MemoryStore(), report=log_failure)
         self._consensus = AlwaysLeader(self.machine)
         self._reads = Reads(
             self.machine,

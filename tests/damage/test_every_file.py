@@ -36,6 +36,7 @@ from registry.errors import Corrupt
 from registry.raft.messages import SnapshotMeta
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.snapshots import FileSnapshots, write_snapshot
+from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import loopback_address
@@ -112,7 +113,7 @@ class Victim:
 def begin_installation(data_dir: Path) -> None:
     """Leave the directory as a crash does during the installation of a snapshot."""
     with closing(RocksStore.open(data_dir / "store")) as store, closing(store.snapshot()) as view:
-        log, machine = DiskLog(store), StateMachine(store)
+        log, machine = DiskLog(store), StateMachine(store, report=log_failure)
         index = machine.applied_index
         meta = SnapshotMeta(f"1-{index}-ab", index, log.term(index) or 0, log.configuration)
         snapshots = FileSnapshots(data_dir / "raft" / "snapshots")

@@ -20,6 +20,7 @@ from registry.server.rpc.calls import KeysCall
 from registry.server.rpc.network import NetworkSettings
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
+from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.store import Store
 from registry.values.gossip_keys import PoolKeys
@@ -108,4 +109,6 @@ def server_without_agent(
         replication_token=str,
         observer=None,
     )
-    return build_server(settings, store, StateMachine(store), replace(host, **of_host), rng=rng)
+    return build_server(
+        settings, store, StateMachine(store, report=log_failure), replace(host, **of_host), rng=rng
+    )

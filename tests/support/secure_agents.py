@@ -29,7 +29,7 @@ def security_of(keys: Mapping[str, Any]) -> RpcSecurity:
     """Return the security of an agent with these configuration keys."""
     config = config_of(keys)
     ring = [b64decode(config.encrypt)] if config.encrypt else []
-    security = RpcSecurity(security_rules(config), lambda: ring)
+    security = RpcSecurity(security_rules(config), lambda: ring, tuple, asyncio.Event())
     security.keys_loaded.set()
     return security
 

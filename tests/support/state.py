@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
+from registry.server.skipping import log_failure
 from registry.state.backup.dump import STATE_STOP
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.base import Command, Query
@@ -23,7 +24,7 @@ class Replica:
     """A state machine with its log. The time changes only when a test sets `now_ms`."""
 
     def __init__(self, store: Store | None = None) -> None:
-        self.machine = StateMachine(store or MemoryStore())
+        self.machine = StateMachine(store or MemoryStore(), report=log_failure)
         self.now_ms = START_MS
         #: Every entry applied by `apply`, for replaying on another replica.
         self.log: list[Entry] = []

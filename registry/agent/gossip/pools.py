@@ -21,7 +21,6 @@ from registry.membership.addresses import format_address
 from registry.membership.agent_tags import OUTDATED_TAG, read_server
 from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.values import MemberEvent, MemberEventKind, UserEvent
-from registry.membership.settings import PoolSettings
 from registry.membership.shell.pool import GossipPool
 from registry.server.rpc.calls import KeysCall
 from registry.values.certificate_expiry import EXPIRY_TAGS
@@ -45,8 +44,8 @@ class Pools:
 
     def __init__(
         self,
-        lan: PoolSettings,
-        wan: PoolSettings | None,
+        lan: GossipPool,
+        wan: GossipPool | None,
         *,
         datacenter: str,
         ask_server_for_keys: Callable[[KeysCall, str], Awaitable[list[PoolKeys]]] | None,
@@ -57,9 +56,9 @@ class Pools:
         self.member_changes = Publisher[Member]()
         self.user_events = Publisher[UserEvent]()
         self.has_started = False
-        self.lan = GossipPool(lan)
-        self.wan = GossipPool(wan) if wan is not None else None
-        self.missing_servers = MissingServers(is_server=read_server(lan.tags) is not None)
+        self.lan = lan
+        self.wan = wan
+        self.missing_servers = MissingServers(is_server=read_server(lan.settings.tags) is not None)
 
     async def start(self) -> None:
         """Bind the ports. Raises `ConfigError` with one line if a port is in use."""

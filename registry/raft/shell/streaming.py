@@ -115,7 +115,7 @@ class Receiving:
     acknowledge: Callable[[str, SnapshotMeta, int, bool], None]
     #: Called with the sender once the snapshot is durable here, or is not needed; it may take long.
     received: Callable[[SnapshotMeta, str], Awaitable[None]]
-    is_needed: Callable[[SnapshotMeta], bool] = lambda meta: True
+    is_needed: Callable[[SnapshotMeta], bool]
 
     def __post_init__(self) -> None:
         self._chunks: asyncio.Queue[SnapshotChunk] = asyncio.Queue(_QUEUED_CHUNKS_MAX)

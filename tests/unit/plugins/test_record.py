@@ -19,6 +19,7 @@ from registry.plugins.record import (
     PAUSE_S_MAX,
     REQUESTS_MAX,
     Breaker,
+    HookEvent,
     PluginRecord,
 )
 from registry.plugins.threads import OUTSTANDING_MAX
@@ -33,14 +34,14 @@ class Counted:
     def __init__(self) -> None:
         self.counts: dict[str, float] = {}
 
-    def count(self, name: str, amount: float = 1, **labels: str) -> None:
-        key = ",".join([name, *(f"{name}={value}" for name, value in sorted(labels.items()))])
-        self.counts[key] = self.counts.get(key, 0) + amount
+    def __call__(self, event: HookEvent) -> None:
+        key = f"{event.metric},hook={event.hook},plugin={event.plugin}"
+        self.counts[key] = self.counts.get(key, 0) + 1
 
 
 @pytest.fixture
 def record() -> Iterator[PluginRecord]:
-    made = PluginRecord("mine", "test", counters=Counted())
+    made = PluginRecord("mine", "test", on_event=Counted())
     yield made
     made.threads.close()
 
@@ -58,8 +59,8 @@ async def test_the_error_names_the_plugin(record: PluginRecord, function: object
     with pytest.raises(PluginError, match=f"^plugin mine failed in {HOOK}: LookupError: nobody$"):
         await record.call(HOOK, function, limit_s=5)  # type: ignore[arg-type]
     assert record.report()["Errors"] == [f"{HOOK}: LookupError: nobody"]
-    assert isinstance(record.counters, Counted)
-    assert record.counters.counts == {
+    assert isinstance(record.on_event, Counted)
+    assert record.on_event.counts == {
         f"plugin.calls,hook={HOOK},plugin=mine": 1,
         f"plugin.errors,hook={HOOK},plugin=mine": 1,
     }

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 import random
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import msgspec
@@ -114,7 +113,11 @@ class Link:
     """Connects a sender with a receiver; the test can lose and damage messages."""
 
     def __init__(
-        self, source: SnapshotStore, target: SnapshotStore, loss: float, **options: Any
+        self,
+        source: SnapshotStore,
+        target: SnapshotStore,
+        loss: float,
+        is_needed: Callable[[SnapshotMeta], bool] = lambda meta: True,
     ) -> None:
         self._loss = loss
         self._random = random.Random(5)
@@ -122,7 +125,7 @@ class Link:
         self.received: list[SnapshotMeta] = []
         self.chunks_sent = 0
         self.receiving = Receiving(
-            target, self._executor, self._acknowledge, self._finished, **options
+            target, self._executor, self._acknowledge, self._finished, is_needed
         )
         self._source = source
         self.sending: Sending | None = None

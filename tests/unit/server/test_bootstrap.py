@@ -29,6 +29,7 @@ from registry.server.bootstrap import (
     peers_answer,
 )
 from registry.server.members import ServerMember, servers_of
+from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.values.members import Member, MemberStatus
@@ -213,7 +214,7 @@ class Race:
         driver = RaftDriver(
             server_id=own,
             store=store,
-            machine=StateMachine(store),
+            machine=StateMachine(store, report=log_failure),
             transport=self.network.transport(own),
             settings=self.raft,
             rng=random.Random(name),

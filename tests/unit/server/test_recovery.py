@@ -30,6 +30,7 @@ from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
 from registry.server.recovery import INFO_FILE, PEERS_FILE, read_peers, recover_from_file
+from registry.server.skipping import log_failure
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
@@ -121,7 +122,7 @@ class Disk:
         DiskLog(self.store).save(HardState(term + 2, "c"), entries)
 
     def recover(self) -> bool:
-        machine = StateMachine(self.store)
+        machine = StateMachine(self.store, report=log_failure)
         return recover_from_file(self.raft, self.store, machine, self.name)
 
     def value(self, key: bytes) -> bytes | None:
@@ -211,7 +212,9 @@ class TestOneServer:
         disk.write_log(command(b"k", b"v"))
         disk.request("b")
         with pytest.raises(ConfigError, match="belongs to a"):
-            recover_from_file(disk.raft, disk.store, StateMachine(disk.store), "b")
+            recover_from_file(
+                disk.raft, disk.store, StateMachine(disk.store, report=log_failure), "b"
+            )
 
     def test_survivors_compute_the_same_cluster_id(self, tmp_path: Path) -> None:
         disks = [Disk(tmp_path, name) for name in "ab"]
@@ -258,7 +261,7 @@ class Servers:
             driver = RaftDriver(
                 server_id=name,
                 store=disk.store,
-                machine=StateMachine(disk.store),
+                machine=StateMachine(disk.store, report=log_failure),
                 transport=self.network.transport(name),
                 settings=RaftSettings(election_timeout_ms=200),
                 rng=random.Random(name),
@@ -373,7 +376,7 @@ def stop_in_migration(disk: Disk, stage: str) -> None:
     seal = Entry(3, 3, EntryKind.CONFIGURATION, encode_configuration(sealed))
     log.save(None, [seal, Entry(4, 4, EntryKind.NOOP)])
     if stage != "sealed":
-        StateMachine(disk.store).apply(log.entries(1, 4, 1 << 20))
+        StateMachine(disk.store, report=log_failure).apply(log.entries(1, 4, 1 << 20))
         log.finish_install(SnapshotMeta("3-3", 3, 3, sealed))
     if stage == "engine":
         term, data = segment.first_term + 2, encode_command(command(b"k", b"engine").stamped(1))

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registry.server.skipping import log_failure
 from registry.state import changes as module
 from registry.state import kv
 from registry.state.base import Command, WriteOrigin
@@ -184,7 +185,7 @@ def test_the_journal_continues_after_a_restart(tmp_path: Path) -> None:
     store.sync()
     store.close()
     store = RocksStore.open(tmp_path)
-    journal = StateMachine(store).start_recording()
+    journal = StateMachine(store, report=log_failure).start_recording()
     assert journal.covers(BEGIN)
     assert [index for index, *_ in keys(journal)] == [1]
     store.close()
@@ -197,7 +198,7 @@ def test_changes_without_a_journal_make_a_gap() -> None:
     replica.apply_all([KvSet(key=b"a")])
     replica.machine.journal = None
     replica.apply_all([KvSet(key=b"b")])
-    journal = StateMachine(store).start_recording()
+    journal = StateMachine(store, report=log_failure).start_recording()
     assert not journal.covers(Cursor(1, LAST))
     assert journal.covers(Cursor(2, LAST))
     assert keys(journal) == []
@@ -284,13 +285,15 @@ async def test_a_change_wakes_waiting_readers() -> None:
 
 def test_cursors_survive_a_restart(tmp_path: Path) -> None:
     store = RocksStore.open(tmp_path)
-    journal = StateMachine(store).start_recording()
+    journal = StateMachine(store, report=log_failure).start_recording()
     assert journal.cursor("webhook") is None
     journal.set_cursor("webhook", Cursor(3, 4))
     store.sync()
     store.close()
     store = RocksStore.open(tmp_path)
-    assert StateMachine(store).start_recording().cursor("webhook") == Cursor(3, 4)
+    assert StateMachine(store, report=log_failure).start_recording().cursor("webhook") == Cursor(
+        3, 4
+    )
     store.close()
 
 

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from registry.errors import OutOfRange, RegistryError
 from registry.raft.messages import Entry, EntryKind
+from registry.server.skipping import log_failure
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import ListCoordinates
 from registry.state.catalog.flapping import FlappingChecks
@@ -112,13 +113,13 @@ def test_any_log_gives_the_same_state_on_all_servers(commands: list[Command], gr
     ]
     expected = one.machine.apply(added)
     store = MemoryStore()
-    StateMachine(store).apply(one.log)
+    StateMachine(store, report=log_failure).apply(one.log)
     results: list[Any] = []
     for at in range(0, len(added), group):
         # The server restarts after each batch.
-        results += StateMachine(store).apply(added[at : at + group])
+        results += StateMachine(store, report=log_failure).apply(added[at : at + group])
     assert _encode(results) == _encode(expected)  # compared as bytes, because NaN != NaN
-    restarted = StateMachine(store)
+    restarted = StateMachine(store, report=log_failure)
     assert restarted.applied_index == added[-1].index
     assert checksum(store) == one.checksum()
 

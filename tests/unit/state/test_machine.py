@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from registry.errors import Corrupt, Rejected
 from registry.raft.messages import Entry, EntryKind
+from registry.server.skipping import log_failure
 from registry.state import kv
 from registry.state import machine as machine_module
 from registry.state.backup import dump
@@ -68,7 +69,7 @@ def test_a_batch_is_one_write_with_the_applied_index_inside() -> None:
     results = replica.apply_all([KvSet(key=b"a"), KvCas(key=b"a", index=7), KvDelete(key=b"b")])
     assert results == [True, False, True]
     assert store.writes == 1
-    assert StateMachine(store).applied_index == 3
+    assert StateMachine(store, report=log_failure).applied_index == 3
 
 
 def test_commands_of_a_batch_see_each_other() -> None:
@@ -77,7 +78,7 @@ def test_commands_of_a_batch_see_each_other() -> None:
 
 
 def test_entries_without_a_command_only_raise_the_applied_index() -> None:
-    machine = StateMachine(MemoryStore())
+    machine = StateMachine(MemoryStore(), report=log_failure)
     published: list[frozenset[Topic]] = []
     machine.topics.listen(published.append)
     kinds = (EntryKind.NOOP, EntryKind.CONFIGURATION, EntryKind.BARRIER)
@@ -109,7 +110,7 @@ def test_entries_that_are_applied_already_change_nothing() -> None:
 
 
 def test_entries_out_of_order_are_a_bug() -> None:
-    machine = StateMachine(MemoryStore())
+    machine = StateMachine(MemoryStore(), report=log_failure)
     entries = [command_entry(2, KvSet(key=b"a")), command_entry(1, KvSet(key=b"b"))]
     with pytest.raises(AssertionError, match="entry 1 after 2"):
         machine.apply(entries)
@@ -220,22 +221,22 @@ LOGS = st.lists(st.tuples(commands(), st.integers(0, 600)), max_size=30).map(sta
 @given(LOGS, st.integers(1, 7), st.integers(0, 30))
 def test_the_same_log_gives_the_same_bytes(log: list[Entry], group: int, cut: int) -> None:
     """The result does not depend on the batches, on restarts, or on a snapshot in between."""
-    whole = StateMachine(MemoryStore())
+    whole = StateMachine(MemoryStore(), report=log_failure)
     expected = [result for entry in log for result in whole.apply([entry])]
     store = MemoryStore()
     results, dumps = [], {}
     for at in range(0, len(log), group):
-        machine = StateMachine(store)
+        machine = StateMachine(store, report=log_failure)
         results += machine.apply(log[at : at + group])
         dumps[machine.applied_index] = list(machine.dump(store.snapshot()))
     assert results == expected
-    machine = StateMachine(store)
+    machine = StateMachine(store, report=log_failure)
     assert checksum(store) == checksum(whole.reader)
     assert machine.applied_index == len(log)
 
     index, chunks = min(dumps.items(), key=lambda item: abs(item[0] - cut), default=(0, None))
     if chunks is not None:
-        other = StateMachine(MemoryStore())
+        other = StateMachine(MemoryStore(), report=log_failure)
         other.restore(chunks)
         assert other.applied_index == index
         other.apply(log)
@@ -253,12 +254,12 @@ def test_a_tree_deleted_as_a_range_leaves_the_same_state(
     @given(LOGS, st.integers(1, 7))
     def compare(log: list[Entry], group: int) -> None:
         monkeypatch.setattr(kv, "TREE_KEYS_MAX", 512)
-        by_key = StateMachine(MemoryStore())
+        by_key = StateMachine(MemoryStore(), report=log_failure)
         expected = [result for entry in log for result in by_key.apply([entry])]
         monkeypatch.setattr(kv, "TREE_KEYS_MAX", 0)
         rocks.write(everything)
         for store in (MemoryStore(), rocks):
-            machine = StateMachine(store)
+            machine = StateMachine(store, report=log_failure)
             batches = (log[at : at + group] for at in range(0, len(log), group))
             assert [result for batch in batches for result in machine.apply(batch)] == expected
             assert checksum(store) == checksum(by_key.reader)
@@ -275,7 +276,7 @@ def test_the_state_survives_a_restart(tmp_path: Path) -> None:
     store.sync()
     store.close()
     store = RocksStore.open(tmp_path)
-    restarted = StateMachine(store)
+    restarted = StateMachine(store, report=log_failure)
     assert restarted.applied_index == 3
     assert checksum(store) == before
     restarted.apply([command_entry(4, KvSet(key=b"a", value=b"2"))])
@@ -329,7 +330,7 @@ def test_a_restore_wakes_all_readers_and_raises_the_generation() -> None:
     assert published == [frozenset({ALL})]
     assert target.machine.generation == 1
     assert target.index == 1
-    assert StateMachine(target.machine._store).applied_index == 1
+    assert StateMachine(target.machine._store, report=log_failure).applied_index == 1
 
 
 def damaged(raw: bytes, how: str) -> bytes:
@@ -396,7 +397,7 @@ def test_a_crash_during_an_installation_leaves_an_empty_state() -> None:
     replica.apply(KvSet(key=b"a"))
     with pytest.raises(Crash):
         replica.machine.restore([filled().dump()])
-    restarted = StateMachine(store)
+    restarted = StateMachine(store, report=log_failure)
     assert restarted.applied_index == 0
     assert list(KvList().run(store)[1]) == []
     assert checksum(store) == Replica().checksum()

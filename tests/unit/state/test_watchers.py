@@ -21,6 +21,7 @@ import msgspec
 import pytest
 
 from registry.raft.messages import Entry, EntryKind
+from registry.server.skipping import log_failure
 from registry.state import kv
 from registry.state.acl import explaining, grants, legacy, login, policies, replicas, tokens
 from registry.state.authority import GetAuthorityCertificate
@@ -235,7 +236,7 @@ class Watched:
 
 def errors_after(commands: Sequence[Command], only: Sequence[Query] = ()) -> Iterator[str]:
     """Apply the commands. Yields each change that readers of any query would have missed."""
-    machine = StateMachine(MemoryStore())
+    machine = StateMachine(MemoryStore(), report=log_failure)
     machine.apply([Entry(10, 1, EntryKind.NOOP)])  # clients never get an index below 1
     watched = [
         Watched(query, machine) for query in only or itertools.chain(*TESTED_QUERIES.values())

@@ -7,6 +7,7 @@ import pytest
 from registry.errors import NotLeader
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.reading.reads import Reads
+from registry.server.skipping import log_failure
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
 from registry.state.machine import StateMachine
@@ -30,7 +31,7 @@ async def test_reads_and_the_cache_follow_the_same_rules(
     options: ReadOptions, has_lease: bool, contact_ms: int, may_answer: bool, barrier: bool | None
 ) -> None:
     """`barrier` is the argument of the barrier that the read must pass, or None."""
-    machine = StateMachine(MemoryStore())
+    machine = StateMachine(MemoryStore(), report=log_failure)
     consensus = AlwaysLeader(machine)
     reads = Reads(
         machine, consensus, hold_timeout_s=1.0, access=None, other_gates=None, has_own_checks=None

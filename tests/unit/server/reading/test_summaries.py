@@ -8,6 +8,7 @@ import pytest
 
 from registry.raft.messages import Entry, EntryKind
 from registry.server.reading.summaries import Summaries
+from registry.server.skipping import log_failure
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
@@ -17,7 +18,7 @@ START_MS = 1_700_000_000_000
 
 
 async def test_kept_summaries_follow_every_change() -> None:
-    machine = StateMachine(MemoryStore())
+    machine = StateMachine(MemoryStore(), report=log_failure)
     summaries = Summaries(machine)
     made = RandomCommands(random.Random(5), START_MS)
     seen = set()
@@ -34,7 +35,7 @@ async def test_kept_summaries_follow_every_change() -> None:
 
 
 async def test_unchanged_services_are_not_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    machine = StateMachine(MemoryStore())
+    machine = StateMachine(MemoryStore(), report=log_failure)
     summaries = Summaries(machine)
     await summaries.find()
     monkeypatch.delattr(StateMachine, "snapshot")

@@ -12,6 +12,7 @@ import pytest
 
 from registry.background import in_background
 from registry.raft.messages import Entry, EntryKind
+from registry.server.skipping import log_failure
 from registry.state.backup.restore import (
     DropRestore,
     StagePiece,
@@ -100,9 +101,9 @@ def test_indexes_survive_a_restart_and_a_snapshot(replica: Replica) -> None:
     replica.apply(KvSet(key=b"a"))
     replica.restore(replica.dump())
     expected = (replica.machine.applied_index, replica.machine.index, replica.machine.index_floor)
-    restarted = StateMachine(replica.machine._store)
+    restarted = StateMachine(replica.machine._store, report=log_failure)
     assert (restarted.applied_index, restarted.index, restarted.index_floor) == expected
-    other = StateMachine(MemoryStore())
+    other = StateMachine(MemoryStore(), report=log_failure)
     other.restore([replica.dump()])
     assert (other.applied_index, other.index, other.index_floor) == expected
 
@@ -221,7 +222,7 @@ def test_a_restart_completes_the_switch_after_a_crash() -> None:
     crashes = 0
     for writes in itertools.count():
         store = CrashingStore()
-        machine = StateMachine(store)
+        machine = StateMachine(store, report=log_failure)
         machine.apply(whole.log[:-1])
         store.writes_left = writes
         try:
@@ -231,7 +232,7 @@ def test_a_restart_completes_the_switch_after_a_crash() -> None:
         else:
             break
         store.writes_left = -1
-        restarted = StateMachine(store)
+        restarted = StateMachine(store, report=log_failure)
         restarted.apply(whole.log)  # the log is read again
         assert checksum(store) == whole.checksum()
         assert restarted.index == whole.machine.index
@@ -250,7 +251,7 @@ def test_all_storage_engines_have_the_same_bytes(seed: int, tmp_path: Path) -> N
     engines: list[Callable[[], Store]] = [MemoryStore, lambda: RocksStore.open(tmp_path)]
     for engine in engines:
         store = engine()
-        machine = StateMachine(store)
+        machine = StateMachine(store, report=log_failure)
         log = whole.log[:]
         while log:
             size = rng.randrange(1, 30)
