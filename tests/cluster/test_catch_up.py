@@ -12,7 +12,7 @@ import asyncio
 import json
 import random
 from base64 import b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
@@ -25,6 +25,7 @@ from registry.state.kv import list_entries
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
 from support.campaign import IS_LONG, assert_in_time, size
+from support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -198,7 +199,7 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
     async with asyncio.TaskGroup() as group:
         for number in range(WRITERS):
             group.create_task(load.write((leader, other)[number % 2], number))
-        await until(lambda: load.has(20 * WRITERS), "the writers are under way")
+        await until(lambda: load.has(20 * WRITERS), "the writers are under way", seconds=60)
         normal_from = loop.time()
         await asyncio.sleep(NORMAL_S)  # the measurement itself
         normal_to = loop.time()
@@ -206,9 +207,11 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
         behind.kill()
         last_index = await statistic(leader, "last_log_index")
         so_far, killed_at = len(load.times), loop.time()
-        await until(lambda: load.has(so_far + WRITES), "the writes are done", 600)
+        await until(lambda: load.has(so_far + WRITES), "the writes are done", seconds=600)
         await until(
-            lambda: newer(leader, last_index), "the leader has cut its log behind the follower"
+            lambda: newer(leader, last_index),
+            "the leader has cut its log behind the follower",
+            seconds=60,
         )
         down = len(load.times) - so_far
 
@@ -216,13 +219,13 @@ async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
         behind.start(wait=False)
         reader = Reader()
         group.create_task(reader.run(behind))
-        await until(lambda: caught_up(behind, leader), "the follower has caught up", 120)
+        await until(lambda: caught_up(behind, leader), "the follower has caught up", seconds=120)
         caught_up_at = loop.time()
         # The snapshot is newer than the follower's log was, so the leader's log could not have been
         # enough.
         assert await statistic(behind, "last_snapshot_index") > last_index
         load.stopping = reader.stopping = True
-    await until(lambda: level(agents), "all three have applied the same", 60)
+    await until(lambda: level(agents), "all three have applied the same", seconds=60)
 
     normal, during = (
         load.p99_ms(normal_from, normal_to),
@@ -296,13 +299,3 @@ def assert_same_keys(agents: list[AgentProcess]) -> None:
         for store in stores:
             with suppress(StorageError):
                 store.close()
-
-
-async def until(condition: Callable[[], Awaitable[bool]], what: str, seconds: float = 60) -> None:
-    """Poll a condition of other processes. Raises AssertionError on timeout."""
-    try:
-        async with asyncio.timeout(seconds):
-            while not await condition():  # noqa: ASYNC110 - of other processes
-                await asyncio.sleep(0.1)
-    except TimeoutError:
-        raise AssertionError(f"not within {seconds:g} s: {what}") from None

@@ -55,7 +55,7 @@ from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from registry.values.recorder import NullRecorder
 from support.gossip_profiles import CONSUL_DEV
-from support.servers import until
+from support.waiting import until
 
 KEY, OTHER_KEY = b"k" * 16, b"o" * 32
 QUICK = msgspec.structs.replace(CONSUL_DEV.serf, leave_propagate_delay_ms=50)
@@ -148,13 +148,6 @@ async def pair(**changes: Any) -> AsyncIterator[tuple[Running, Running]]:
         await alpha.until_sees("beta", MemberStatus.ALIVE)
         await beta.until_sees("alpha", MemberStatus.ALIVE)
         yield alpha, beta
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Poll a condition for which there is no event."""
-    async with asyncio.timeout(15):
-        while not condition():  # noqa: ASYNC110 - there is no event for it
-            await asyncio.sleep(0.05)
 
 
 def has_line(path: Path, line: str) -> bool:
@@ -270,7 +263,7 @@ async def test_a_query_returns_answers_and_acks() -> None:
 
 async def test_coordinates_are_measured() -> None:
     async with pair() as (alpha, beta):
-        await eventually(lambda: alpha.pool.coordinate("beta") is not None)
+        await until(lambda: alpha.pool.coordinate("beta") is not None)
         own, other = alpha.pool.coordinate(), alpha.pool.coordinate("beta")
         assert own is not None
         assert other is not None
@@ -329,7 +322,7 @@ async def test_a_member_rejoins_from_its_snapshot_file(tmp_path: Path) -> None:
             await beta.pool.join([alpha.where])
             alpha.pool.user_event("old", b"")
             await beta.until(lambda: any(isinstance(event, UserEvent) for event in beta.heard))
-            await eventually(lambda: has_line(snapshot, "event-clock: 1"))
+            await until(lambda: has_line(snapshot, "event-clock: 1"))
         async with member("beta", snapshot_file=snapshot) as beta:
             await beta.until_sees("alpha", MemberStatus.ALIVE)
             alpha.pool.user_event("new", b"")

@@ -42,6 +42,7 @@ from registry.hooks import (
 from registry.plugins import collection, guards, lifecycle
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.campaign import assert_in_time
+from support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -281,18 +282,6 @@ DEFINITIONS = {
 }
 
 
-async def until(condition: Callable[[], Any], what: str, seconds: float = 45) -> None:
-    try:
-        async with asyncio.timeout(seconds):
-            while True:
-                found = condition()
-                if await found if asyncio.iscoroutine(found) else found:
-                    return
-                await asyncio.sleep(0.02)
-    except TimeoutError:
-        raise AssertionError(f"not within {seconds:g} s: {what}") from None
-
-
 @pytest.mark.parametrize("kind", KINDS)
 async def test_keys_and_checks_work_beside_hostile_plugins(
     kind: str, caplog: pytest.LogCaptureFixture
@@ -319,6 +308,7 @@ async def _lag_under(kind: str, caplog: pytest.LogCaptureFixture) -> Lag:
             await until(
                 lambda: all(agent.report(name)["ErrorCount"] for name in expected),
                 f"an error of each of {sorted(expected)}",
+                seconds=45,
             )
             metrics = (await agent.http.get("/v1/agent/metrics?format=prometheus")).text
             for name in expected:
@@ -340,8 +330,8 @@ async def _call_every_hook(agent: InProcessAgent, plugins: dict[str, Any]) -> No
         answer = await http.get("/v1/status/leader")
         return answer.status_code == 200 and bool(answer.json())
 
-    await until(has_leader, "a leader")
-    await until(lambda: plugins["checks"].calls, "a run of the check")
+    await until(has_leader, "a leader", seconds=45)
+    await until(lambda: plugins["checks"].calls, "a run of the check", seconds=45)
     for number in range(8):
         assert (await http.put(f"/v1/kv/k{number}", content=b"1")).status_code == 200
         assert (await http.get(f"/v1/kv/k{number}?raw")).text == "1"
@@ -358,17 +348,19 @@ async def _call_every_hook(agent: InProcessAgent, plugins: dict[str, Any]) -> No
     # On its own node, since a check of the agent's node is critical.
     body = {"Node": "other", "Address": "10.0.0.1", "Service": {"Service": "found", "Port": 80}}
     assert (await http.put("/v1/catalog/register", json=body)).status_code == 200
-    await until(lambda: _is_found(agent, "found.service.consul"), "all answers, filtered or not")
+    await until(
+        lambda: _is_found(agent, "found.service.consul"), "all answers, filtered or not", seconds=45
+    )
     (sink,) = agent.plugins.metrics_sinks()
     await _ignore_errors(sink.deliver([]))
     agent.write_config("settings.json", {"plugins": {"settings": {"changes": {"number": 1}}}})
-    await until(lambda: plugins["changes"].calls, "the new settings")
+    await until(lambda: plugins["changes"].calls, "the new settings", seconds=45)
     (agent.config_dir / "x.hostile").write_text("{}")
-    await until(lambda: plugins["sources"].calls, "the new file")
+    await until(lambda: plugins["sources"].calls, "the new file", seconds=45)
     await asyncio.to_thread(agent.plugins.cli_commands)
     await asyncio.to_thread(agent.plugins.storage_engines)
-    await until(lambda: plugins["handlers"].calls, "the watch")
-    await until(lambda: plugins["sinks"].calls, "the changes")
+    await until(lambda: plugins["handlers"].calls, "the watch", seconds=45)
+    await until(lambda: plugins["sinks"].calls, "the changes", seconds=45)
     assert json.loads((await http.get("/v1/kv/k0")).text)[0]["Value"] == "MQ=="
 
 

@@ -32,7 +32,7 @@ from support.campaign import size
 from support.chosen_engine import ClusterOnChosenEngine
 from support.kv_load import KvLoad, RetryingClient
 from support.seeds import seed_from
-from support.servers import until
+from support.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +41,7 @@ from registry.hooks import (
 )
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.waiting import until
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -166,17 +167,6 @@ DEFINITIONS = {
 
 async def status(agent: InProcessAgent, path: str) -> int:
     return (await agent.http.get(path)).status_code
-
-
-async def until(condition: Callable[[], Any], what: str, seconds: float = 20) -> None:
-    try:
-        async with asyncio.timeout(seconds):
-            while True:
-                if await condition():
-                    return
-                await asyncio.sleep(0.02)
-    except TimeoutError:
-        raise AssertionError(f"not within {seconds:g} s: {what}") from None
 
 
 async def test_a_reload_with_settings_activates_a_plugin(

@@ -37,6 +37,7 @@ from registry.state.regexp import compile_pattern
 from registry.values.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
 from support.gossip_profiles import SERF_LOCAL
+from support.waiting import until
 
 SERF = shutil.which("serf")
 
@@ -47,8 +48,6 @@ pytestmark = [
 
 KEY, NEW_KEY = b"0123456789abcdef", b"f" * 32
 
-#: Time limit for each step. The slowest is a failed node, which stays suspect for some seconds.
-PATIENCE_S = 30.0
 
 _hosts = itertools.count(20)
 
@@ -57,21 +56,6 @@ payload=$(cat)
 echo "$SERF_EVENT $SERF_USER_EVENT$SERF_QUERY_NAME $payload" >> {log}
 if [ "$SERF_EVENT" = query ]; then printf 'I am %s' "$SERF_SELF_NAME"; fi
 """
-
-
-async def eventually(
-    condition: Callable[[], bool] | Callable[[], Awaitable[bool]], what: str
-) -> None:
-    """Poll until `condition` is true."""
-    try:
-        async with asyncio.timeout(PATIENCE_S):
-            while True:
-                holds = condition()
-                if holds if isinstance(holds, bool) else await holds:
-                    return
-                await asyncio.sleep(0.1)
-    except TimeoutError:
-        pytest.fail(f"did not happen within {PATIENCE_S:g} s: {what}")
 
 
 def free_address() -> tuple[str, int]:
@@ -160,7 +144,7 @@ async def serf_agent(
         )
     agent = Agent(name, address, f"{rpc[0]}:{rpc[1]}", log, process)
     try:
-        await eventually(agent.sees(name, "alive"), f"agent {name} is up")
+        await until(agent.sees(name, "alive"), f"agent {name} is up")
         yield agent
     finally:
         if process.returncode is None:
@@ -260,9 +244,9 @@ async def test_both_implementations_share_a_pool(tmp_path: Path, key: bytes | No
         names = ("alpha", "beta", "gamma", "delta")
         for name in names:
             for agent in (alpha, beta):
-                await eventually(agent.sees(name, "alive"), f"{agent.name} sees {name}")
+                await until(agent.sees(name, "alive"), f"{agent.name} sees {name}")
             for ours in (gamma, delta):
-                await eventually(ours.sees(name, MemberStatus.ALIVE), f"we see {name}")
+                await until(ours.sees(name, MemberStatus.ALIVE), f"we see {name}")
         tags = {member.name: member.tags for member in gamma.pool.members()}
         assert tags["beta"] == {"role": "db"}
         assert "role=ours" in await beta.run("members", "-name=gamma")
@@ -272,9 +256,9 @@ async def test_both_implementations_share_a_pool(tmp_path: Path, key: bytes | No
 
         await gamma.pool.leave()
         for agent in (alpha, beta):
-            await eventually(agent.sees("gamma", "left"), f"{agent.name} sees gamma left")
+            await until(agent.sees("gamma", "left"), f"{agent.name} sees gamma left")
         await beta.run("leave")
-        await eventually(delta.sees("beta", MemberStatus.LEFT), "we see beta left")
+        await until(delta.sees("beta", MemberStatus.LEFT), "we see beta left")
         assert delta.has_heard("member-leave", "beta")
         assert delta.has_heard("member-leave", "gamma")
 
@@ -282,13 +266,13 @@ async def test_both_implementations_share_a_pool(tmp_path: Path, key: bytes | No
 async def events_both_ways(alpha: Agent, beta: Agent, gamma: Ours, delta: Ours) -> None:
     gamma.pool.user_event("deploy", b"release 42")
     for agent in (alpha, beta):
-        await eventually(
+        await until(
             lambda agent=agent: "user deploy release 42" in agent.heard(),
             f"{agent.name} hears our event",
         )
     await alpha.run("event", "-coalesce=false", "restart", "now")
     for ours in (gamma, delta):
-        await eventually(
+        await until(
             lambda ours=ours: any(
                 isinstance(event, UserEvent) and (event.name, event.payload) == ("restart", b"now")
                 for event in ours.heard
@@ -341,16 +325,16 @@ async def test_a_killed_agent_fails_and_can_be_removed(tmp_path: Path, key: byte
         beta = await stack.enter_async_context(serf_agent("beta", tmp_path, key=key))
         gamma = await stack.enter_async_context(our_member("gamma", key=key))
         assert await gamma.pool.join([alpha.where, beta.where]) == 2
-        await eventually(alpha.sees("beta", "alive"), "they see each other")
+        await until(alpha.sees("beta", "alive"), "they see each other")
 
         beta.process.send_signal(signal.SIGKILL)
-        await eventually(gamma.sees("beta", MemberStatus.FAILED), "we see beta failed")
+        await until(gamma.sees("beta", MemberStatus.FAILED), "we see beta failed")
         assert gamma.has_heard("member-failed", "beta")
-        await eventually(alpha.sees("beta", "failed"), "alpha sees beta failed")
+        await until(alpha.sees("beta", "failed"), "alpha sees beta failed")
 
         await gamma.pool.force_leave("beta")
-        await eventually(alpha.sees("beta", "left"), "alpha sees beta left")
-        await eventually(gamma.sees("beta", MemberStatus.LEFT), "we see beta left")
+        await until(alpha.sees("beta", "left"), "alpha sees beta left")
+        await until(gamma.sees("beta", MemberStatus.LEFT), "we see beta left")
 
 
 def names_alpha(snapshot: Path) -> bool:
@@ -367,26 +351,26 @@ async def test_a_crashed_member_rejoins_with_the_same_name(
         await alpha.run("join", beta.where)
         async with our_member("gamma", key=key, files=tmp_path, host=host, port=port) as gamma:
             await gamma.pool.join([alpha.where])
-            await eventually(beta.sees("gamma", "alive"), "beta sees gamma")
-            await eventually(
+            await until(beta.sees("gamma", "alive"), "beta sees gamma")
+            await until(
                 lambda: names_alpha(tmp_path / "gamma.snapshot"),
                 "the snapshot file names a member to rejoin",
             )
             gamma.crash()
         for agent in (alpha, beta):
-            await eventually(agent.sees("gamma", "failed"), f"{agent.name} sees gamma failed")
+            await until(agent.sees("gamma", "failed"), f"{agent.name} sees gamma failed")
         await alpha.run("force-leave", "gamma")
-        await eventually(beta.sees("gamma", "left"), "beta sees gamma left")
+        await until(beta.sees("gamma", "left"), "beta sees gamma left")
 
         # It rejoins from its snapshot file, without a join address, and refutes the claim that it
         # left.
         async with our_member("gamma", key=key, files=tmp_path, host=host, port=port) as gamma:
             for agent in (alpha, beta):
-                await eventually(agent.sees("gamma", "alive"), f"{agent.name} sees gamma again")
+                await until(agent.sees("gamma", "alive"), f"{agent.name} sees gamma again")
             assert gamma.has_heard("member-join", "alpha")
             await gamma.pool.leave()
             for agent in (alpha, beta):
-                await eventually(agent.sees("gamma", "left"), f"{agent.name} sees gamma left")
+                await until(agent.sees("gamma", "left"), f"{agent.name} sees gamma left")
 
 
 async def test_both_implementations_can_rotate_keys(tmp_path: Path) -> None:
@@ -394,7 +378,7 @@ async def test_both_implementations_can_rotate_keys(tmp_path: Path) -> None:
         alpha = await stack.enter_async_context(serf_agent("alpha", tmp_path, key=KEY))
         gamma = await stack.enter_async_context(our_member("gamma", key=KEY, files=tmp_path))
         assert await gamma.pool.join([alpha.where]) == 1
-        await eventually(alpha.sees("gamma", "alive"), "alpha sees gamma")
+        await until(alpha.sees("gamma", "alive"), "alpha sees gamma")
 
         assert (await gamma.pool.change_keys(KeyOperation.INSTALL, NEW_KEY)).is_complete
         assert (await gamma.pool.change_keys(KeyOperation.USE, NEW_KEY)).is_complete
@@ -431,9 +415,9 @@ async def test_the_second_member_with_a_name_exits(tmp_path: Path) -> None:
         beta = await stack.enter_async_context(serf_agent("beta", tmp_path))
         gamma = await stack.enter_async_context(our_member("gamma"))
         await gamma.pool.join([alpha.where, beta.where])
-        await eventually(alpha.sees("gamma", "alive"), "alpha sees gamma")
+        await until(alpha.sees("gamma", "alive"), "alpha sees gamma")
         impostor = await stack.enter_async_context(serf_agent("gamma", tmp_path))
         await impostor.run("join", alpha.where)
-        await eventually(lambda: impostor.process.returncode is not None, "the impostor goes")
+        await until(lambda: impostor.process.returncode is not None, "the impostor goes")
         assert gamma.pool.local_member().status is MemberStatus.ALIVE
         assert (await alpha.statuses())["gamma"] == "alive"

@@ -12,7 +12,7 @@ import signal
 import statistics
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -31,6 +31,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
 from support.campaign import assert_in_time, size
 from support.seeds import seed_from
+from support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -203,11 +204,11 @@ async def test_a_paused_leader_is_replaced_and_returns_no_stale_reads(
         old.set_servers([leader.address])
         running_old = group.create_task(old.run())
         writing = [group.create_task(writer.run()) for writer in writers]
-        await _until(lambda: all(writer.acknowledged > 0 for writer in writers))
+        await until(lambda: all(writer.acknowledged > 0 for writer in writers))
         assert (await old.ask(FactsCall())).leader_address == leader.address
         leader.freeze()
         frozen_at = loop.time()
-        await _until(
+        await until(
             lambda: all(each.times[-1] > frozen_at + 0.5 for each in writers),
             "every writer continues with the other servers",
         )
@@ -231,15 +232,6 @@ async def _read(client: ClientBackend, key: bytes) -> tuple[bytes, int | None]:
     except NoLeader:
         return key, None
     return key, int(result.value.value)
-
-
-async def _until(condition: Callable[[], bool], what: str = "") -> None:
-    try:
-        async with asyncio.timeout(20):
-            while not condition():  # noqa: ASYNC110 - of other processes
-                await asyncio.sleep(0.01)
-    except TimeoutError:
-        raise AssertionError(what) from None
 
 
 def _after(writers: list[Writer], moment: float) -> list[float]:

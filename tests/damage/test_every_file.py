@@ -43,8 +43,9 @@ from registry.testing.agent_cluster import loopback_address
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from support.authorities import VERIFY, FileAuthority
-from support.secure_agents import member, until
+from support.secure_agents import member
 from support.seeds import seed_from
+from support.waiting import until
 
 
 class Victim:

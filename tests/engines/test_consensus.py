@@ -13,7 +13,8 @@ from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
 from support.chosen_engine import shared_engine
-from support.servers import LocalCluster, LocalServer, cluster_of, until
+from support.servers import LocalCluster, LocalServer, cluster_of
+from support.waiting import until
 
 
 @pytest.fixture(params=["raft", "postgres", "etcd"])

@@ -12,7 +12,8 @@ import pytest_asyncio
 from registry.errors import PermissionDenied
 from registry.server.rpc.calls import CommandCall, with_token
 from registry.state.catalog.commands import Deregister, Register
-from support.guarded import ROOT, Guarded, guarded_agent, until
+from support.guarded import ROOT, Guarded, guarded_agent
+from support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

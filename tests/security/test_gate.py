@@ -26,7 +26,8 @@ from registry.state.level import RaiseLevel
 from registry.state.prepared import ExecuteQuery
 from registry.values.catalog import Service
 from registry.values.gossip_keys import KeyOperation
-from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules, until
+from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules
+from support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -13,7 +13,8 @@ from registry.server.rpc.calls import FailoverCall, RemoveCall
 from registry.state.prepared import ExecuteQuery
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.guarded import ROOT, Guarded, guarded_agent, until
+from support.guarded import ROOT, Guarded, guarded_agent
+from support.waiting import until
 
 QUICK: dict[str, Any] = {
     "autopilot": {"server_stabilization_time": "10ms"},

@@ -22,9 +22,10 @@ from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import BootstrapAcl
 from registry.state.base import Refused
 from support.authorities import FileAuthority
-from support.guarded import ACL, guarded_agent, until
+from support.guarded import ACL, guarded_agent
 from support.secure_agents import security_of
 from support.state import Replica
+from support.waiting import until
 
 ALONE = ("-server", "-bootstrap")
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +11,7 @@ from typing import Any
 import httpx
 
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.waiting import until
 
 ROOT = "secret-of-the-master"
 #: Time limit for a condition, in seconds.
@@ -60,22 +60,13 @@ class ClosedAgent:
             answer = await self.ask(ROOT, f"GET {path}")
             return answer.status_code == 200 and bool(holds(answer.json()))
 
-        await eventually(is_met)
+        await until(is_met)
         return await self.root(f"GET {path}")
 
 
 def _hcl(rules: tuple[str, ...]) -> str:
     forms = {1: '{} = "{}"', 2: '{} "{}" {{ policy = "{}" }}'}
     return "\n".join(forms[rule.count(":")].format(*rule.split(":")) for rule in rules)
-
-
-async def eventually(is_met: Callable[[], Awaitable[bool] | bool]) -> None:
-    async with asyncio.timeout(LIMIT_S):
-        while True:
-            result = is_met()
-            if result if isinstance(result, bool) else await result:
-                return
-            await asyncio.sleep(0.02)
 
 
 @asynccontextmanager

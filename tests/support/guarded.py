@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,6 +15,7 @@ from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
 from registry.server.rpc.calls import CallTarget
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.waiting import until
 
 ROOT = "root"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}}
@@ -35,12 +36,6 @@ def rules(**by_resource: str) -> str:
         for resource, text in by_resource.items()
         for each in text.split()
     )
-
-
-async def until(condition: Callable[[], Awaitable[object]]) -> None:
-    async with asyncio.timeout(30):
-        while not await condition():  # noqa: ASYNC110 - an agent has no event for it
-            await asyncio.sleep(0.02)
 
 
 class Guarded:

@@ -22,7 +22,7 @@ from registry.client import Client
 from registry.testing.process import AgentProcess, wait_until
 from support.kv_load import RETRY_PAUSE_S
 from support.linearizability import NEVER, Operation, explain_violation
-from support.servers import until
+from support.waiting import until
 from support.wire import Wire, WireResponse
 
 WRITES = ("put", "txn")

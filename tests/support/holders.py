@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 
 from registry.cli.main import main
 from registry.testing.in_process import InProcessAgent, agent_in_process
-from support.guarded import ACL, until
+from support.guarded import ACL
+from support.waiting import until
 
 MASTER = "5ec2e700-aaaa-4bbb-8ccc-000000000001"
 ROOT = {"X-Consul-Token": MASTER}

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -29,6 +29,7 @@ from registry.testing.memory_engine import MemoryEngine
 from registry.testing.ports import free_ports
 from support.engines import RunningEngine
 from support.hosts import QUICK_POOL, server_without_agent, settings_of
+from support.waiting import until
 
 DATACENTER = "dc1"
 
@@ -37,16 +38,6 @@ Engines = Mapping[str, MemoryEngine | RunningEngine]
 
 #: The hold time of `client_of`.
 HOLD_S = 2.0
-
-
-async def until(condition: Callable[[], bool], what: str = "", *, seconds: float = 20.0) -> None:
-    """Poll a condition that other tasks fulfil. Raises AssertionError with `what` on timeout."""
-    try:
-        async with asyncio.timeout(seconds):
-            while not condition():  # noqa: ASYNC110 - there is no event for it
-                await asyncio.sleep(0.002)
-    except TimeoutError:
-        raise AssertionError(f"not within {seconds:g} s: {what or condition}") from None
 
 
 def _configured_servers(configuration: Configuration) -> list[ServerMember]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TypeVar
@@ -75,13 +75,6 @@ class Wire:
             return await self.reader.read(1) == b""
         except ConnectionResetError:
             return True
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Poll a condition of the server, for at most 5 seconds."""
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110 - there is no event for it
-            await asyncio.sleep(0.002)
 
 
 async def outcome_of(work: Awaitable[T]) -> T | RegistryError:

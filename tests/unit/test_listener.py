@@ -10,7 +10,7 @@ import pytest
 
 from registry import open_files
 from registry.listener import Accepted, Listener
-from support.secure_agents import until
+from support.waiting import until
 
 TOTAL = 64
 

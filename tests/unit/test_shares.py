@@ -12,7 +12,8 @@ import pytest
 from registry import shares
 from registry.errors import Overloaded
 from registry.shares import Budget, CallBudget, Claim, caller_at, current_caller
-from support.wire import outcome_of, until
+from support.waiting import until
+from support.wire import outcome_of
 
 LARGE = 500_000
 
@@ -101,7 +102,7 @@ async def test_waiting_callers_take_turns(calls: Calls) -> None:
     assert "late" not in calls.started
     for _ in range(5):
         calls.ends.release()
-    await until(lambda: "late" in calls.started)
+    await until(lambda: "late" in calls.started, seconds=5)
 
 
 async def test_a_first_small_call_and_the_agents_own_calls_never_wait(calls: Calls) -> None:

@@ -16,7 +16,7 @@ from registry.config.loading import load_config
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
-from support.servers import until
+from support.waiting import until
 
 
 def new_pair() -> tuple[str, str]:

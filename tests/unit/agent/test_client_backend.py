@@ -29,15 +29,8 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.locks import KvLock
 from registry.testing.ports import free_ports
 from support.campaign import assert_in_time
-from support.servers import (
-    DATACENTER,
-    HOLD_S,
-    LocalCluster,
-    LocalServer,
-    client_of,
-    cluster_of,
-    until,
-)
+from support.servers import DATACENTER, HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
+from support.waiting import until
 
 
 @pytest.fixture

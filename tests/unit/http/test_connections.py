@@ -31,7 +31,8 @@ from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade, serving
 from registry.values.limits import HEAD, URL
 from support.secure_agents import config_of
-from support.wire import connect, until
+from support.waiting import until
+from support.wire import connect
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
 CLOSE = b"\r\nConnection: close\r\n\r\n"
@@ -369,9 +370,9 @@ async def test_a_blocking_query_ends_when_its_client_disconnects(
     server: HttpServer = await serve(server={"request_pipeline": request_pipeline})
     async with connect(server.port) as wire:
         await wire.send(GET + pipelined)
-        await until(lambda: asleep["now"] == 1)
-    await until(lambda: asleep["now"] == 0)
-    await until(lambda: not server.state.tasks)
+        await until(lambda: asleep["now"] == 1, seconds=5)
+    await until(lambda: asleep["now"] == 0, seconds=5)
+    await until(lambda: not server.state.tasks, seconds=5)
     assert server.limit.counts["127.0.0.1"] == 0
 
 
@@ -383,7 +384,7 @@ async def test_stopping_ends_blocking_queries(serve: Any) -> None:
         server.drain_s = 0.01
         async with connect(server.port) as wire:
             await wire.send(GET)
-            await until(lambda: asleep["now"] == 1)
+            await until(lambda: asleep["now"] == 1, seconds=5)
             await server.drain()
             assert asleep["now"] == 1
             await server.stop()
@@ -401,7 +402,7 @@ async def test_a_stopping_server_answers_until_it_closes_its_port() -> None:
     ):
         server.drain_s = 60.0
         await waiting.send(GET)
-        await until(lambda: asleep["now"] == 1)
+        await until(lambda: asleep["now"] == 1, seconds=5)
         async with asyncio.TaskGroup() as group:
             draining = group.create_task(server.drain())
             await asyncio.sleep(0)
@@ -427,7 +428,7 @@ async def test_a_client_over_its_connection_limit_gets_429(serve: Any) -> None:
             )
             assert await third.ended()
         assert (await first.request(GET)).status == 404
-    await until(lambda: server.limit.counts["127.0.0.1"] == 0)
+    await until(lambda: server.limit.counts["127.0.0.1"] == 0, seconds=5)
     async with connect(server.port) as again:
         assert (await again.request(GET)).status == 404
 
@@ -507,9 +508,9 @@ async def test_a_client_that_does_not_read_is_disconnected(serve: Any) -> None:
     with socket.create_connection(("127.0.0.1", server.port)) as deaf:
         deaf.setblocking(False)
         await asyncio.get_running_loop().sock_sendall(deaf, GET * 30)
-        await until(lambda: server.limit.counts["127.0.0.1"] == 1)
-        await until(lambda: server.limit.counts["127.0.0.1"] == 0)
-        await until(lambda: not server.state.tasks)
+        await until(lambda: server.limit.counts["127.0.0.1"] == 1, seconds=5)
+        await until(lambda: server.limit.counts["127.0.0.1"] == 0, seconds=5)
+        await until(lambda: not server.state.tasks, seconds=5)
 
 
 async def test_a_client_that_reads_slowly_gets_the_whole_response(serve: Any) -> None:
@@ -552,7 +553,7 @@ async def test_a_handler_may_take_longer_than_any_deadline(serve: Any) -> None:
     )
     async with connect(server.port) as wire:
         await wire.send(GET)
-        await until(lambda: asleep["now"] == 1)
+        await until(lambda: asleep["now"] == 1, seconds=5)
         connection = next(iter(server.state.connections))
         assert connection.deadline_s == 0.0  # type: ignore[union-attr]
 

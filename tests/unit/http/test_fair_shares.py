@@ -23,7 +23,8 @@ from registry.http.server import HttpServer
 from registry.testing.serving import make_facade
 from support.authorities import FileAuthority
 from support.secure_agents import config_of
-from support.wire import Wire, connect, until
+from support.waiting import until
+from support.wire import Wire, connect
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 400000\r\n\r\n"
@@ -75,7 +76,7 @@ async def test_silent_connections_displace_each_other(
             silent.append(clients.keep(*await asyncio.open_unix_connection(path)))
         else:
             silent.append(await clients.open(int(server.addresses[1][1]), f"127.9.0.{number + 1}"))
-    await until(lambda: sum(wire.reader.at_eof() for wire in silent) == 40 - 15)
+    await until(lambda: sum(wire.reader.at_eof() for wire in silent) == 40 - 15, seconds=5)
     assert (await regular.request(GET)).status == 404
     assert (await (await clients.open(server.port)).request(GET)).status == 404
 
@@ -85,7 +86,7 @@ async def test_silent_connections_do_not_lock_out_their_address(
 ) -> None:
     server.limit.maximum = 2
     silent = [await clients.open(server.port) for _ in range(server.limit.opening_max() + 5)]
-    await until(lambda: sum(wire.reader.at_eof() for wire in silent) == 5)
+    await until(lambda: sum(wire.reader.at_eof() for wire in silent) == 5, seconds=5)
     async with connect(server.port) as wire:
         assert (await wire.request(GET)).status == 404
 
@@ -100,7 +101,7 @@ async def test_established_connections_are_taken_from_the_largest_network(
     for source in sources:
         wires.append(await clients.open(server.port, source))
         assert (await wires[-1].request(GET)).status == 404
-    await until(lambda: len(server.state.connections) == 16)
+    await until(lambda: len(server.state.connections) == 16, seconds=5)
     for wire in wires[:3]:
         assert (await wire.request(GET)).status == 404
 
@@ -148,7 +149,7 @@ async def test_unfinished_requests_share_a_memory_limit(
         assert (await wire.request(PUT.replace(b"400000", b"9000") + bytes(9000))).body == b"true"
     for wire in slow:
         wire.writer.close()
-    await until(lambda: server.memory.requests.held == 0)
+    await until(lambda: server.memory.requests.held == 0, seconds=5)
 
 
 @pytest.mark.parametrize("tls", [False, True], ids=["http", "https"])
@@ -186,7 +187,7 @@ async def test_slow_readers_share_a_memory_limit(
         clients.enter_context(closing(await asyncio.to_thread(ask_without_reading)))
     held = server.memory
     if is_shared:
-        await until(lambda: held.readers.total() == 8 and held.answers.held == 400_000)
+        await until(lambda: held.readers.total() == 8 and held.answers.held == 400_000, seconds=5)
     else:
-        await until(lambda: len(server.state.connections) == 1 + 4)
+        await until(lambda: len(server.state.connections) == 1 + 4, seconds=5)
     assert len((await fast.request(GET)).body) == 400_000

@@ -32,8 +32,9 @@ from support.guarded import ROOT, Guarded, guarded_agent, rules
 from support.leaks.cluster import new_key, write_keys
 from support.random_commands import RandomCommands
 from support.seeds import seed_from
-from support.servers import cluster_of, until
+from support.servers import cluster_of
 from support.state import START_MS
+from support.waiting import until
 from support.wire import Wire, WireResponse, connect
 
 SEED = seed_from("REGISTRY_KEPT_SEED")

@@ -36,7 +36,8 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade, serving
-from support.closed_agent import ROOT, closed_agent, eventually
+from support.closed_agent import ROOT, closed_agent
+from support.waiting import until
 
 Serve = Callable[..., Awaitable[httpx.AsyncClient]]
 
@@ -228,16 +229,16 @@ async def test_a_disconnect_cancels_the_route(serve: Serve, has_begun: bool) -> 
     client = await serve(HttpRoute(Route("/v1/mine", Waiting())))
     _, writer = await asyncio.open_connection("127.0.0.1", client.base_url.port)
     writer.write(b"GET /v1/mine HTTP/1.1\r\nHost: a\r\n\r\n")
-    await eventually(waits.is_set)
+    await until(waits.is_set)
     writer.close()
-    await eventually(ended.is_set)
+    await until(ended.is_set)
 
 
 async def test_a_background_task_outlives_its_request(serve: Serve) -> None:
     may_end, ended = threading.Event(), threading.Event()
 
     async def later() -> None:
-        await eventually(may_end.is_set)
+        await until(may_end.is_set)
         ended.set()
 
     async def respond(request: Request) -> Response:
@@ -247,7 +248,7 @@ async def test_a_background_task_outlives_its_request(serve: Serve) -> None:
     assert (await client.get("/v1/mine")).status_code == 200
     await client.aclose()
     may_end.set()
-    await eventually(ended.is_set)
+    await until(ended.is_set)
 
 
 # Failures

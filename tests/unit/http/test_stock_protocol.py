@@ -11,7 +11,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from registry.config.values import AgentConfig, HttpConfig
 from registry.http.server import HttpServer
-from support.closed_agent import eventually
+from support.waiting import until
 
 BLOCKING = b"GET /v1/kv/a?index=999 HTTP/1.1\r\nHost: a\r\n\r\n"
 
@@ -42,10 +42,10 @@ async def test_a_disconnect_cancels_a_blocking_read(
     server: HttpServer, connection: Connection
 ) -> None:
     connection.write(BLOCKING)
-    await eventually(lambda: len(server.state.tasks) == 1)
+    await until(lambda: len(server.state.tasks) == 1)
     assert [type(each) for each in server.state.connections] == [H11Protocol]
     connection.close()
-    await eventually(lambda: not server.state.tasks)
+    await until(lambda: not server.state.tasks)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ async def test_a_stop_ends_streams_and_blocking_reads_without_errors(
     stream.write(b"GET /v1/stream?topic=key:a HTTP/1.1\r\nHost: a\r\n\r\n")
     assert b" 200 " in await stream.until(b"\r\n\r\n")
     connection.write(BLOCKING)
-    await eventually(lambda: len(server.state.tasks) == 2)
+    await until(lambda: len(server.state.tasks) == 2)
     server.drain_s = 0.01
     await server.drain()
     await stream.until(b"0\r\n\r\n")

@@ -12,7 +12,7 @@ from registry.server.rpc.calls import AutopilotCall
 from registry.state.topics import kv_topic
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
-from support.servers import until
+from support.waiting import until
 
 
 async def test_times_show_when_a_key_was_changed(serve: Any) -> None:

@@ -18,7 +18,7 @@ from registry.hooks import LogEngine, hookimpl
 from registry.plugins import Plugins
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.servers import until
+from support.waiting import until
 
 
 class Settings(msgspec.Struct):

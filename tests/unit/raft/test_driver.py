@@ -48,6 +48,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Snapshot, Staged, Store, prefix_stop
 from support.local_network import LocalNetwork
+from support.waiting import until
 
 FAST = RaftSettings(election_timeout_ms=100)
 #: Long enough that a leader keeps its role when a busy machine, or a thousand writes at once, delay
@@ -208,12 +209,6 @@ async def running(*drivers: RaftDriver) -> AsyncIterator[None]:
         yield
         for task in tasks:
             task.cancel()
-
-
-async def until(condition: Callable[[], bool], seconds: float = 10) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():  # noqa: ASYNC110 - the condition spans threads and servers
-            await asyncio.sleep(0.005)
 
 
 class TestOneServer:
@@ -773,7 +768,7 @@ class TestThreeServers:
             running(*trio.drivers.values()),
         ):
             counting = group.create_task(count_turns())
-            await until(lambda: trio.words(behind) == words, 40)
+            await until(lambda: trio.words(behind) == words, seconds=40)
             counting.cancel()
         assert sum(applied.values()) >= 6000
         assert max(applied.values()) < 500
@@ -807,7 +802,7 @@ class TestThreeServers:
             behind = await leave_behind(trio)
             leader = await trio.leader()
             trio.network.heal()
-            await until(lambda: behind.applied_index >= leader.commit_index, 30)
+            await until(lambda: behind.applied_index >= leader.commit_index, seconds=30)
             assert trio.words(behind.server_id) == trio.words(leader.server_id)
             assert int(behind.statistics()["last_snapshot_index"]) > 0
             assert f"installed a snapshot; node={behind.server_id}" in caplog.text
@@ -839,7 +834,7 @@ class TestThreeServers:
             behind = await leave_behind(trio)
             leader = await trio.leader()
             trio.network.heal()
-            await until(lambda: behind.applied_index >= leader.commit_index, 15)
+            await until(lambda: behind.applied_index >= leader.commit_index, seconds=15)
             assert (trio.words(behind.server_id), ends) == (trio.words(leader.server_id), [])
 
     async def test_the_snapshot_of_a_later_segment_is_deleted(self, trio: Trio) -> None:
@@ -880,7 +875,7 @@ class TestThreeServers:
             # So far one snapshot was sent. The entries written meanwhile may require another one.
             assert sum("sending a snapshot" in record.message for record in caplog.records) == 1
             machine.may_prepare.set()
-            await until(lambda: behind.applied_index >= leader.commit_index, 30)
+            await until(lambda: behind.applied_index >= leader.commit_index, seconds=30)
             assert trio.words(behind.server_id) == trio.words(leader.server_id)
 
     async def test_a_leader_deposed_while_it_writes_a_snapshot_does_not_send_it(
@@ -911,7 +906,7 @@ class TestThreeServers:
             await old.transfer(new.server_id)
             await until(lambda: new.is_leader and old.leader_id == new.server_id)
             writing.may_dump.set()
-            await until(lambda: behind.applied_index >= new.commit_index, 30)
+            await until(lambda: behind.applied_index >= new.commit_index, seconds=30)
             await new.propose(b"more")
             await until(lambda: trio.words(behind.server_id) == trio.words(new.server_id))
         led = {(name, c.term) for name, c in trio.changes if c.role is RaftRole.LEADER}
@@ -994,7 +989,7 @@ class TestThreeServers:
             assert isinstance(store, CrashingStore)
             store.crashing = True
             trio.network.heal()
-            await until(lambda: crashed == [id_], 30)
+            await until(lambda: crashed == [id_], seconds=30)
             store.crashing = False
             again = trio.build(id_, snapshot_directory=tmp_path / id_)
             # The installation is complete before the first message from a peer:
@@ -1007,6 +1002,6 @@ class TestThreeServers:
             tasks.append(group.create_task(run_until_crash(again)))
             leader = await trio.leader()
             await leader.propose(b"more")
-            await until(lambda: trio.words(id_) == trio.words(leader.server_id), 30)
+            await until(lambda: trio.words(id_) == trio.words(leader.server_id), seconds=30)
             for task in tasks:
                 task.cancel()

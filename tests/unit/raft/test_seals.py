@@ -30,7 +30,8 @@ from registry.raft.transfer import TransferInProgress
 from registry.state.kv import KvSet
 from support.memory_log import MemoryLog
 from support.raft_cores import Cores, configuration_of, log_of
-from support.servers import cluster_of, until
+from support.servers import cluster_of
+from support.waiting import until
 
 SEAL = LogPosition(2, 3)
 OWN, LATER = TERMS_PER_SEGMENT, 2 * TERMS_PER_SEGMENT + 1

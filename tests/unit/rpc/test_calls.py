@@ -6,7 +6,7 @@ import asyncio
 import logging
 import random
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Any, NoReturn
 
@@ -31,6 +31,7 @@ from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import Caller, RpcServer, RpcServerSettings
 from registry.rpc.stream import PREFACE, ConnectionLimits, Hello, Side, Stream
 from registry.values.recorder import NullRecorder
+from support.waiting import until
 from support.wire import outcome_of
 
 CLIENT = Hello("dc1", "client")
@@ -48,12 +49,6 @@ async def running(*parts: Any) -> AsyncIterator[None]:
         finally:
             for task in tasks:
                 task.cancel()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - of the world outside this loop
-            await asyncio.sleep(0.001)
 
 
 class Handlers:
@@ -179,9 +174,9 @@ async def test_cancelling_a_call_cancels_its_handler(
     async with asyncio.TaskGroup() as group:
         asking = group.create_task(connection.call("wait", b"1"))
         staying = group.create_task(connection.call("wait", b"2"))
-        await until(lambda: handlers.waiting == 2)
+        await until(lambda: handlers.waiting == 2, seconds=10)
         asking.cancel()
-        await until(lambda: handlers.waiting == 1)
+        await until(lambda: handlers.waiting == 1, seconds=10)
         handlers.release.set()
         assert await staying == b"2"
     assert handlers.cancelled == [b"1"]
@@ -193,17 +188,17 @@ async def test_a_timeout_of_the_caller_cancels_the_handler(
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await connection.call("wait", b"1")
-    await until(lambda: handlers.cancelled == [b"1"])
+    await until(lambda: handlers.cancelled == [b"1"], seconds=10)
 
 
 async def test_a_disconnected_caller_cancels_its_handlers(address: str, handlers: Handlers) -> None:
     connection = await dial(address, CLIENT)
     async with asyncio.TaskGroup() as group:
         asking = group.create_task(_outcome(connection.call("wait", b"1")))
-        await until(lambda: handlers.waiting == 1)
+        await until(lambda: handlers.waiting == 1, seconds=10)
         connection.close()
         assert isinstance(await asking, ConnectionLost)
-    await until(lambda: handlers.cancelled == [b"1"])
+    await until(lambda: handlers.cancelled == [b"1"], seconds=10)
 
 
 async def _outcome(call: Awaitable[bytes]) -> bytes | RegistryError:
@@ -223,7 +218,7 @@ async def test_when_a_server_ends_its_open_calls_fail(
             connection = await dial(address, CLIENT)
             connection.when_ended(lambda: ended.append("ended"))
             asking = group.create_task(_outcome(connection.call("wait", b"1")))
-            await until(lambda: handlers.waiting == 1)
+            await until(lambda: handlers.waiting == 1, seconds=10)
         assert isinstance(await asking, ConnectionLost)
     assert ended == ["ended"]
     assert handlers.cancelled == [b"1"]
@@ -237,9 +232,9 @@ async def test_after_goodbye_open_requests_are_still_answered(handlers: Handlers
     async with running(server), asyncio.TaskGroup() as group:
         connection = await dial(address, CLIENT)
         asking = group.create_task(connection.call("wait", b"1"))
-        await until(lambda: handlers.waiting == 1)
+        await until(lambda: handlers.waiting == 1, seconds=10)
         server.announce_end("restarting")
-        await until(lambda: not connection.is_open)
+        await until(lambda: not connection.is_open, seconds=10)
         with pytest.raises(Unreachable, match="restarting"):
             await connection.call("echo", b"")
         await server.drain(limit_s=0.01)
@@ -249,7 +244,7 @@ async def test_after_goodbye_open_requests_are_still_answered(handlers: Handlers
         handlers.release.set()
         await draining
         assert await asking == b"1"
-        await until(lambda: connection.has_ended)
+        await until(lambda: connection.has_ended, seconds=10)
         await server.drain()
 
 
@@ -275,7 +270,7 @@ async def test_a_peer_that_does_not_read_gets_no_more_data(handlers: Handlers) -
     """The caller waits when the buffers of both sides are full, and can be cancelled."""
     async with _silent_peer() as address:
         connection = await dial(address, CLIENT)
-        await until(lambda: not connection.notify("tell", [bytes(1 << 20)]))
+        await until(lambda: not connection.notify("tell", [bytes(1 << 20)]), seconds=10)
         assert not connection.is_writable
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
@@ -298,7 +293,7 @@ async def test_a_closed_connection_is_distinguished_from_a_silent_peer(handlers:
     server, address = make_server(handlers)
     async with running(server):
         connection = await dial(address, CLIENT)
-    await until(lambda: connection.has_ended)
+    await until(lambda: connection.has_ended, seconds=10)
     assert connection.ended_by_peer
     with pytest.raises(Unreachable) as refusal:
         await dial(address, CLIENT)
@@ -311,7 +306,7 @@ async def test_a_slow_peer_that_answers_pings_is_not_disconnected(
     pool = Pool(CLIENT, RpcPoolSettings(ping_interval_s=0.01, silence_max_s=0.2))
     async with running(pool), asyncio.TaskGroup() as group:
         asking = group.create_task(pool.call(address, "wait", b"1"))
-        await until(lambda: handlers.waiting == 1)
+        await until(lambda: handlers.waiting == 1, seconds=10)
         await asyncio.sleep(0.4)  # longer than `silence_max_s`
         handlers.release.set()
         assert await asking == b"1"
@@ -472,8 +467,8 @@ async def test_a_slow_handshake_times_out(handlers: Handlers) -> None:
         host, _, port = address.rpartition(":")
         _, writer = await asyncio.open_connection(host, int(port))
         writer.write(PREFACE)
-        await until(lambda: server.connections == 1)
-        await until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 1, seconds=10)
+        await until(lambda: server.connections == 0, seconds=10)
         writer.close()
 
 
@@ -485,7 +480,7 @@ async def test_the_number_of_connections_from_one_address_is_limited(handlers: H
         with pytest.raises(Unreachable):
             await dial(address, CLIENT)
         first.close()
-        await until(lambda: server.connections == 1)
+        await until(lambda: server.connections == 1, seconds=10)
         third = await dial(address, CLIENT)
         assert await third.call("echo", b"") == b"client:"
         for each in (second, third):
@@ -496,8 +491,8 @@ async def test_a_silent_client_is_disconnected(handlers: Handlers) -> None:
     server, address = make_server(handlers, settings=RpcServerSettings(silence_max_s=0.05))
     async with running(server):
         connection = await dial(address, CLIENT)
-        await until(lambda: server.connections == 0)
-        await until(lambda: connection.has_ended)
+        await until(lambda: server.connections == 0, seconds=10)
+        await until(lambda: connection.has_ended, seconds=10)
 
 
 def test_a_port_in_use_gives_a_clear_error() -> None:
@@ -629,8 +624,8 @@ async def test_unused_connections_are_closed(handlers: Handlers) -> None:
     pool = Pool(CLIENT, RpcPoolSettings(ping_interval_s=0.01, idle_max_s=0.05))
     async with running(server, pool):
         connection = await pool.connect(address)
-        await until(lambda: connection.has_ended)
-        await until(lambda: server.connections == 0)
+        await until(lambda: connection.has_ended, seconds=10)
+        await until(lambda: server.connections == 0, seconds=10)
 
 
 async def test_calls_wait_until_the_pool_runs_and_fail_once_it_has_ended(address: str) -> None:
@@ -676,11 +671,11 @@ async def test_a_forgotten_peer_still_answers_open_requests(
     async with running(pool), asyncio.TaskGroup() as group:
         connection = await pool.connect(address)
         asking = group.create_task(pool.call(address, "wait", b"1"))
-        await until(lambda: handlers.waiting == 1)
+        await until(lambda: handlers.waiting == 1, seconds=10)
         pool.forget(address)
         handlers.release.set()
         assert await asking == b"1"
-        await until(lambda: connection.has_ended)
+        await until(lambda: connection.has_ended, seconds=10)
 
 
 async def test_forgetting_a_peer_closes_its_connection(address: str) -> None:
@@ -728,11 +723,11 @@ async def test_unfinished_requests_share_a_memory_limit(handlers: Handlers) -> N
         async with AsyncExitStack() as stack:
             for _ in range(5):
                 await stack.enter_async_context(part_of_a_request(address, 4000))
-            await until(lambda: server.connections == 2)
+            await until(lambda: server.connections == 2, seconds=10)
             connection = await dial(address, CLIENT)
             assert await connection.call("echo", bytes(1500)) == b"client:" + bytes(1500)
             connection.close()
-        await until(lambda: server.connections == 0)
+        await until(lambda: server.connections == 0, seconds=10)
         assert server.unfinished.held == 0
 
 
@@ -782,7 +777,9 @@ async def test_blocking_reads_of_one_agent_leave_room_for_all_others(handlers: H
         flood = [
             group.create_task(outcome_of(greedy.call("wait", bytes(1_000_000)))) for _ in range(113)
         ]
-        await until(lambda: sum(task.done() for task in flood) + handlers.waiting == 114)
+        await until(
+            lambda: sum(task.done() for task in flood) + handlers.waiting == 114, seconds=10
+        )
         assert 1 < handlers.waiting < 40
         for connection in (other, greedy):
             assert await connection.call("echo", bytes(1_000_000))
@@ -815,7 +812,7 @@ async def test_a_known_server_has_a_reserve(
         await connected(Hello("dc1", "follower", "id-1", nonce="raft"))
         forwarded = [group.create_task(outcome_of(follower.call("wait", b"f"))) for _ in range(4)]
         flood = [group.create_task(outcome_of(agent.call("wait", b""))) for agent in agents[1:]]
-        await until(lambda: sum(task.done() for task in flood) == 2)
+        await until(lambda: sum(task.done() for task in flood) == 2, seconds=10)
         handlers.release.set()
         assert await asyncio.gather(*forwarded) == [b"f"] * 4
         assert agents[0].has_ended
@@ -829,7 +826,7 @@ async def test_a_caller_that_reads_no_answers_loses_its_connection(handlers: Han
             deaf._transport.pause_reading()
             for _ in range(40):
                 group.create_task(outcome_of(deaf.call("big", b"1000000")))
-            await until(lambda: server.connections == 0)
+            await until(lambda: server.connections == 0, seconds=10)
         assert server.unsent.held == 0
 
 

@@ -37,8 +37,8 @@ from registry.state.cluster import CreateIdentity
 from registry.state.kv import KvSet
 from registry.values.acl import AclLink, Policy, Token
 from registry.values.durations import HOUR
-from support.servers import until
 from support.state import Replica
+from support.waiting import until
 
 VERSIONS = ListAclVersions(with_tokens=True)
 

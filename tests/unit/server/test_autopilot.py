@@ -27,7 +27,7 @@ from registry.server.members import servers_of
 from registry.state.operator import NO_MIN_QUORUM, AutopilotSettings
 from registry.values.members import Member, MemberStatus
 from support.pool import FakePool, server_id, server_member
-from support.servers import until
+from support.waiting import until
 
 ALIVE, LEFT, FAILED = MemberStatus.ALIVE, MemberStatus.LEFT, MemberStatus.FAILED
 WELL = FollowerView(match=1000, match_term=4, silence_ms=0, is_voter=True)

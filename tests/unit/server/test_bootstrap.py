@@ -35,7 +35,7 @@ from registry.storage.memory import MemoryStore
 from registry.values.members import Member, MemberStatus
 from support.local_network import LocalNetwork
 from support.pool import FakePool, server_id, server_member
-from support.servers import until
+from support.waiting import until
 
 ALIVE, FAILED = MemberStatus.ALIVE, MemberStatus.FAILED
 

@@ -33,7 +33,7 @@ from registry.testing.ports import free_ports
 from registry.values.members import Member, MemberStatus
 from support.hosts import QUICK_POOL, attach, server_without_agent, settings_of
 from support.pool import FakePool, server_id, server_member
-from support.servers import until
+from support.waiting import until
 
 SETTINGS = msgspec.structs.replace(DEFAULT_SETTINGS, server_stabilization_time_ns=1)
 

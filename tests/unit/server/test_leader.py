@@ -33,7 +33,7 @@ from registry.storage.store import Batch
 from registry.values.members import MemberStatus
 from support.hosts import attach, server_without_agent, settings_of
 from support.pool import FakePool, client_member, server_id, server_member
-from support.servers import until
+from support.waiting import until
 
 ME = server_id("a")
 

@@ -13,7 +13,8 @@ from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet
 from registry.testing.memory_engine import LogInMemory, MemoryEngine
-from support.servers import LocalCluster, LocalServer, cluster_of, until
+from support.servers import LocalCluster, LocalServer, cluster_of
+from support.waiting import until
 
 SHORT_LOG = RaftSettings(
     election_timeout_ms=300,

@@ -14,7 +14,8 @@ from registry.raft.membership import Seal
 from registry.raft.shell.reports import FollowerView, LogStatus
 from registry.server.rpc.calls import FactsCall, MigrateCall, MovedCall, SealCall
 from registry.testing.memory_engine import MemoryEngine
-from support.servers import LocalCluster, cluster_of, until
+from support.servers import LocalCluster, cluster_of
+from support.waiting import until
 
 
 @pytest.fixture

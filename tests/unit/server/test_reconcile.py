@@ -36,7 +36,7 @@ from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check
 from registry.values.members import Member, MemberStatus
 from support.pool import FakePool, client_member, server_id, server_member
-from support.servers import until
+from support.waiting import until
 
 FACTS = LocalServerFacts(
     node_id=server_id("a"),

@@ -37,7 +37,7 @@ from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Store
 from support.local_network import LocalNetwork
-from support.servers import until
+from support.waiting import until
 
 THREE = Configuration(tuple(Peer(name, f"{name}.example:8300") for name in "abc"))
 

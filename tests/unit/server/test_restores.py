@@ -17,8 +17,9 @@ from registry.state.kv import ENTRIES, KvCas, KvGet, KvSet
 from registry.state.machine import encode_command
 from registry.storage.store import Batch
 from registry.values.catalog import Check
-from support.servers import LocalServer, cluster_of, until
+from support.servers import LocalServer, cluster_of
 from support.state import Replica, checksum
+from support.waiting import until
 
 KEY = KvGet(key=b"a")
 

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from registry.server.standing_tasks import StandingTasks
-from support.servers import until
+from support.waiting import until
 
 
 class Serving:

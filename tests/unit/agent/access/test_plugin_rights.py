@@ -14,7 +14,8 @@ from starlette.routing import Route
 
 from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
 from registry.testing.command_line import Stub
-from support.closed_agent import ROOT, closed_agent, eventually
+from support.closed_agent import ROOT, closed_agent
+from support.waiting import until
 
 PLUGINS = Path(__file__).parents[4] / "plugins"
 
@@ -120,9 +121,9 @@ async def test_schemas_that_cannot_be_read_let_no_write_pass(
         await agent.grant(secret=token)
         assert await answers(403)
         await agent.change(token, "key_prefix:schemas/:read")
-        await eventually(lambda: answers(200))
+        await until(lambda: answers(200))
         await agent.root("PUT /v1/kv/schemas/app/", {"type": "integer"})
-        await eventually(lambda: answers(400))
+        await until(lambda: answers(400))
 
 
 async def test_the_webhook_sends_what_its_token_may_read(load: Load) -> None:
@@ -136,6 +137,6 @@ async def test_the_webhook_sends_what_its_token_may_read(load: Load) -> None:
             )
             for key in ("payroll", "visible"):
                 await agent.root(f"PUT /v1/kv/{key}", 1)
-            await eventually(lambda: "visible" in str(receiver.requests))
+            await until(lambda: "visible" in str(receiver.requests))
             assert "payroll" not in str(receiver.requests)
             assert "serfHealth" not in str(receiver.requests)

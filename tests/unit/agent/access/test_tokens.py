@@ -18,7 +18,8 @@ from registry.cli.main import main
 from registry.config.values import Acl, Tokens
 from registry.errors import StorageError
 from registry.testing.in_process import agent_in_process
-from support.closed_agent import ROOT, ClosedAgent, closed_agent, eventually
+from support.closed_agent import ROOT, ClosedAgent, closed_agent
+from support.waiting import until
 
 REGISTER = "PUT /v1/agent/service/register"
 
@@ -65,11 +66,11 @@ async def test_dns_and_watches_use_the_default_token(tmp_path: Path) -> None:
     ) as agent:
         question = dns.message.make_query("web.service.consul.", "A")
         port = agent.running.node.config.ports.dns
-        await eventually(lambda: "web" in own.read_text() and default.read_text() == "{}\n")
+        await until(lambda: "web" in own.read_text() and default.read_text() == "{}\n")
         assert not (await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer
         token = await agent.grant("service:web:read", "node_prefix::read")
         agent.running.write_config("token.json", {"acl_token": token})
-        await eventually(lambda: "web" in default.read_text())
+        await until(lambda: "web" in default.read_text())
         assert (await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer
 
 
@@ -81,7 +82,7 @@ async def test_the_dns_token_serves_only_dns() -> None:
             port = agent.running.node.config.ports.dns
             return bool((await dns.asyncquery.udp(question, "127.0.0.1", 10, port)).answer)
 
-        await eventually(is_found)
+        await until(is_found)
         assert (await agent.ask("", "GET /v1/catalog/services")).json() == {}
         await agent.root("PUT /v1/agent/token/default", {"Token": ROOT})
         await agent.root("PUT /v1/agent/token/dns", {"Token": await agent.grant("key:a:read")})
@@ -106,7 +107,7 @@ async def test_files_without_a_token_use_the_registration_token(
         await agent.root("PUT /v1/agent/check/pass/service:web")
         await agent.root("PUT /v1/agent/check/pass/disk")
         await agent.until("/v1/health/state/passing", lambda found: len(found) == 3)
-        await eventually(lambda: "sync blocked by ACLs: service=own" in caplog.text)
+        await until(lambda: "sync blocked by ACLs: service=own" in caplog.text)
 
         # Neither a request nor the service that it has registered gets the token.
         assert await agent.status("", REGISTER, {"Name": "api"}) == 403
@@ -116,7 +117,7 @@ async def test_files_without_a_token_use_the_registration_token(
         await agent.change(default, "key:a:read")
         await agent.root("PUT /v1/catalog/deregister", {"Node": "test-node", "ServiceID": "api"})
         await agent.root(f"PUT /v1/agent/token/{kind}", {"Token": token})  # starts a full sync
-        await eventually(lambda: "sync blocked by ACLs: service=api" in caplog.text)
+        await until(lambda: "sync blocked by ACLs: service=api" in caplog.text)
 
         agent.running.write_config("web.json", {})
         await agent.until("/v1/health/node/test-node", lambda found: len(found) == 1)

@@ -6,7 +6,6 @@ import asyncio
 import os
 import shlex
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -18,6 +17,7 @@ from registry.agent.processes import CannotStart, run_process
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.durations import MILLISECOND, SECOND
+from support.waiting import until
 
 LIMIT = 4096
 
@@ -94,7 +94,7 @@ async def test_timeout_kills_the_whole_process_group(tmp_path: Path) -> None:
     assert result.output.startswith("Timed out (500ms)")
     written = [int(line) for line in pids.read_text().split()]
     assert len(written) == 2
-    await until(lambda: not any(is_running(pid) for pid in written))
+    await until(lambda: not any(is_running(pid) for pid in written), seconds=5)
 
 
 async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
@@ -102,9 +102,9 @@ async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
     runner = script.ScriptRunner(shell(f"echo $$ > {pid_file}; exec sleep 30"))
     async with asyncio.TaskGroup() as group:
         task = group.create_task(runner.run())
-        await until(lambda: pid_file.exists() and bool(pid_file.read_text().strip()))
+        await until(lambda: pid_file.exists() and bool(pid_file.read_text().strip()), seconds=5)
         task.cancel()
-    await until(lambda: not is_running(int(pid_file.read_text())))
+    await until(lambda: not is_running(int(pid_file.read_text())), seconds=5)
 
 
 async def test_a_background_child_does_not_delay_the_check() -> None:
@@ -201,9 +201,3 @@ def is_running(pid: int) -> bool:
     except FileNotFoundError:
         return False
     return stat.rpartition(")")[2].split()[0] != "Z"
-
-
-async def until(condition: Callable[[], bool], deadline_s: float = 5.0) -> None:
-    async with asyncio.timeout(deadline_s):
-        while not condition():  # noqa: ASYNC110 - about other processes, which set no event
-            await asyncio.sleep(0.01)

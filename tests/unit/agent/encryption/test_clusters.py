@@ -24,7 +24,8 @@ from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from registry.values.gossip_keys import KeyOperation
 from support.authorities import ENCRYPT, OTHER_KEY, VERIFY, FileAuthority
-from support.secure_agents import connected, member, security_of, until
+from support.secure_agents import connected, member, security_of
+from support.waiting import until
 
 VALUE = b"the-stored-value"
 

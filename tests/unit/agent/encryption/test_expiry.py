@@ -21,7 +21,8 @@ from support.authorities import VERIFY, FileAuthority
 from support.local_agent import running
 from support.manual_clock import ManualClock
 from support.pool import client_member
-from support.secure_agents import config_of, member, until
+from support.secure_agents import config_of, member
+from support.waiting import until
 
 DAY_MINUTES = 24 * 60
 

@@ -20,7 +20,7 @@ from registry.hooks import CheckResult
 from support import manual_clock
 from support.local_agent import CONFIG, KINDS, SECOND, running, service, state_of, ttl
 from support.manual_clock import ManualClock
-from support.servers import until
+from support.waiting import until
 
 
 class Host:

@@ -23,7 +23,7 @@ from registry.raft.shell.measuring import EntryTimes, RaftMetrics
 from registry.server.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.holders import ROOT, agent_with_acl
-from support.servers import until
+from support.waiting import until
 
 
 async def scrape(agent: InProcessAgent) -> dict[str, float]:

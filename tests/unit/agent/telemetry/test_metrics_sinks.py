@@ -13,7 +13,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.hooks import Metric, MetricsSink, hookimpl
 from registry.plugins import Plugins
 from registry.server.standing_tasks import StandingTasks
-from support.servers import until
+from support.waiting import until
 
 
 class Sinks:

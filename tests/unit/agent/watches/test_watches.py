@@ -30,7 +30,7 @@ from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service
 from support.local_agent import make_local, running, service
 from support.manual_clock import ManualClock
-from support.servers import until
+from support.waiting import until
 
 
 class Backend(InstantBackend):

@@ -44,7 +44,8 @@ from registry.testing.serving import OneMember
 from registry.values.coordinates import Coordinate
 from registry.watch_views import event_index
 from support.state import Replica
-from support.wire import connect, until
+from support.waiting import until
+from support.wire import connect
 
 
 def session_of(server: HttpServer) -> httpx.AsyncClient:
@@ -280,14 +281,14 @@ async def test_monitor_streams_lines_of_its_level_until_the_client_disconnects(
         head = await wire.reader.readuntil(b"\r\n\r\n")
         assert head.startswith(b"HTTP/1.1 200 ")
         chunks = wire.chunks()
-        await until(lambda: logger.isEnabledFor(logging.DEBUG))
+        await until(lambda: logger.isEnabledFor(logging.DEBUG), seconds=5)
         logger.debug("Synced service: service=%s", "web")
         async with asyncio.timeout(5):
             async for chunk in chunks:
                 if b"Synced" in chunk:
                     assert chunk.endswith(b"[DEBUG] agent.test: Synced service: service=web\n")
                     break
-    await until(lambda: not logger.isEnabledFor(logging.DEBUG))
+    await until(lambda: not logger.isEnabledFor(logging.DEBUG), seconds=5)
 
 
 async def test_monitor_rejects_an_unknown_level(client: httpx.AsyncClient) -> None:

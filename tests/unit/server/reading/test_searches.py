@@ -12,8 +12,9 @@ from registry.server.reading.searches import Searches
 from registry.state.base import ReadOptions
 from registry.state.kv import KvDelete, KvSet
 from registry.state.search import UNREAD, KvSearch
-from support.servers import LocalCluster, cluster_of, until
+from support.servers import LocalCluster, cluster_of
 from support.state import Replica
+from support.waiting import until
 
 
 @pytest.fixture

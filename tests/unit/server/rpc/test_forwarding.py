@@ -35,7 +35,8 @@ from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo
 from registry.values.recorder import NullRecorder
 from support.campaign import assert_in_time
-from support.servers import LocalCluster, LocalServer, cluster_of, until
+from support.servers import LocalCluster, LocalServer, cluster_of
+from support.waiting import until
 
 HOLD_S = 3.0
 

@@ -32,8 +32,9 @@ from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
 from registry.values.recorder import NullRecorder
 from support.pool import server_member
-from support.servers import LocalCluster, cluster_of, until
+from support.servers import LocalCluster, cluster_of
 from support.state import checksum
+from support.waiting import until
 
 
 class Receiver:
