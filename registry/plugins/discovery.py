@@ -42,12 +42,12 @@ def installed() -> list[FoundPlugin]:
 
 
 def in_directories(directories: Sequence[Path]) -> Iterator[FoundPlugin]:
-    """Every module and package in the directories, except names that begin with `_` or `.`."""
+    """Every module and package in the directories, except `_*`, `.*` and pytest's conftest."""
     for directory in directories:
         if not directory.is_dir():
             raise ConfigError(f"{directory} is not a directory", field="plugin-dir")
         for path in sorted(directory.iterdir()):
-            if path.name.startswith(("_", ".")):
+            if path.name.startswith(("_", ".")) or path.name == "conftest.py":
                 continue
             file = path / "__init__.py" if path.is_dir() else path
             if file.suffix == ".py" and file.is_file():

@@ -185,6 +185,7 @@ def test_plugins_list_and_info(registry: RunCommand) -> None:
 
 
 def test_plugins_check(cli: RunCommand, plugin_dir: Path) -> None:
+    (plugin_dir / "conftest.py").touch()  # as in a package from `plugins new`
     good = cli("plugins", "check", str(plugin_dir))
     assert (good.status, good.err) == (0, "")
     assert "Name     moon\n" in good.out
