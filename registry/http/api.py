@@ -177,6 +177,8 @@ class ApiResponse:
     stream: AsyncIterator[bytes] | None = None
     #: Whether `stream` only ends when the client disconnects or the server stops.
     is_endless: bool = False
+    #: Whether the stream is complete after any part, like the live log. An endless one always is.
+    is_feed: bool = False
     #: Whether `body` is a file, which is compressed more thoroughly.
     is_file: bool = False
     #: The status line and the encoded headers. `pipeline` sets it when the response is finished.
@@ -350,7 +352,10 @@ def guarded(handler: Handler, guard: Guard, path: tuple[Parameter, ...] = ()) ->
         rights = await request.authorize(guard)
         response = await handler(request)
         if response.stream is not None:
-            response.stream = while_rights_last(request.agent, rights, response.stream)
+            is_feed = response.is_feed or response.is_endless
+            response.stream = while_rights_last(
+                request.agent, rights, response.stream, is_feed=is_feed
+            )
         return response
 
     return handle

@@ -17,6 +17,7 @@ import httptools
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from registry.agent.access.revocation import RightsChanged
 from registry.http.api import ApiResponse, HttpError, decode_path
 from registry.http.host_header import host_of
 from registry.http.pipeline import IncomingRequest, RequestPipeline
@@ -90,6 +91,8 @@ class ConnectionRules:
         ):
             if size > limit.maximum:
                 raise HttpError(status, str(limit.error()))
+        if {b"content-length", b"transfer-encoding"} <= {name for name, _ in headers}:
+            raise HttpError(400, "400 Bad Request")  # a proxy may use the other (RFC 9112, 6.1)
         is_unix = not _client_of(scope)[0]
         try:
             host = host_of(target, scope["http_version"], decode_headers(headers), is_unix=is_unix)
@@ -166,10 +169,11 @@ async def respond(
         await send({"type": FINISHED_RESPONSE, "response": response})
         return
     await send(_start_of(response))
-    with pipeline.sending(response):
-        async for part in _parts_of(response):
-            await send({"type": "http.response.body", "body": part, "more_body": True})
-    await send({"type": "http.response.body", "body": b""})
+    with suppress(RightsChanged):  # without the last message, the server closes the connection
+        with pipeline.sending(response):
+            async for part in _parts_of(response):
+                await send({"type": "http.response.body", "body": part, "more_body": True})
+        await send({"type": "http.response.body", "body": b""})
 
 
 def _start_of(response: ApiResponse) -> Message:

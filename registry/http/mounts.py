@@ -39,6 +39,15 @@ def pattern_of(route: routing.Route | routing.Mount) -> str:
     return route.path_format.partition("{")[0]
 
 
+def takes_names(route: routing.Route | routing.Mount) -> bool:
+    """Whether the route is a function in the API, to which `a/../b` is a name like any other.
+
+    An application reads the path itself, and may normalize it.
+    """
+    is_function = isinstance(route, routing.Route) and route.app is not route.endpoint
+    return is_function and route.path.startswith("/v1/")
+
+
 class AsgiCall:
     """One request to an ASGI application. `tasks` holds its task until that ends."""
 
@@ -163,9 +172,7 @@ class ApiRoute(routing.BaseRoute):
         pipeline.router.announce(RoutedPattern(self._pattern, {}, described))
 
     def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
-        path = scope["raw_path"]
-        keeps_names = isinstance(self._route, routing.Route) and path.startswith(b"/v1/")
-        if not keeps_names and self._pipeline.router.redirect(path) is not None:
+        if not takes_names(self._route) and self._pipeline.router.redirect(scope["raw_path"]):
             return routing.Match.NONE, {}  # the pipeline redirects it
         return self._route.matches(scope)
 

@@ -8,6 +8,7 @@ on the agent's loop and awaits the result. `registry.hooks.HttpRoute` lists what
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
 from typing import Any, cast
@@ -31,15 +32,24 @@ from registry.http.api import (
 )
 from registry.http.asgi import encode_headers
 from registry.http.catalog_reader import CatalogReader
-from registry.http.mounts import ApiRoute, AsgiCall
+from registry.http.mounts import ApiRoute, AsgiCall, takes_names
 from registry.http.operations import Guard
 from registry.http.pipeline import RequestPipeline
+from registry.http.public_paths import reference
+from registry.http.routing import clean_path
 from registry.http.targets import validate_datacenter
 from registry.plugins.applications import GuardedRoute
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet
 from registry.tasks import run_on
+
+AMBIGUOUS_PATH = (
+    "The path has a second meaning: remove the escaped dots, doubled slashes, backslashes and "
+    "control characters from it"
+)
+
+_AMBIGUOUS_CHARACTER = re.compile(r"[\\\x00-\x1f]")
 
 
 def plugin_route(pipeline: RequestPipeline, given: GuardedRoute) -> ApiRoute:
@@ -58,6 +68,8 @@ def plugin_route(pipeline: RequestPipeline, given: GuardedRoute) -> ApiRoute:
 async def _handle(
     given: GuardedRoute, guard: Guard, call: AsgiCall, request: ApiRequest
 ) -> ApiResponse:
+    if not takes_names(given.route):
+        await _validate_path(guard, request)
     request.declare(subjects.of_right(guard, request.argument))
     validate_datacenter(request)
     state = {} if given.lifespan is None else given.lifespan.state
@@ -72,12 +84,31 @@ async def _handle(
         auth=await request.agent.rights(),
         state={**state, "api": copy, "catalog": CatalogReader(copy)},
     )
+    response.headers = [
+        (name, _public_location(request, text) if name == "Location" else text)
+        for name, text in response.headers
+    ]
     if response.stream is None:
         # `?pretty` is a parameter of all operations in the API document.
         response.is_json = given.lifespan is None and response.content_type == JSON_TYPE
         if request.method in ("GET", "HEAD"):
             await request.authorize(guard)  # again, because the route may have waited
     return response
+
+
+async def _validate_path(guard: Guard, request: ApiRequest) -> None:
+    """Raise unless the rights and `block_endpoints` see the path that an application will use."""
+    if clean_path(request.path) != request.path or _AMBIGUOUS_CHARACTER.search(request.path):
+        raise HttpError(400, AMBIGUOUS_PATH)
+    if request.argument.endswith("/"):  # `StaticFiles` answers `a/` with the file `a`
+        await replace(request, argument=request.argument[:-1]).authorize(guard)
+
+
+def _public_location(request: ApiRequest, url: str) -> str:
+    """Starlette builds its redirects from `Host`, which is wrong behind a reverse proxy."""
+    host = re.escape(request.headers.get("host", ""))
+    own = re.fullmatch(rf"https?://{host}(/(?![/\\]).*)", url)
+    return reference(request.headers, request.raw_target[0], own[1]) if own else url
 
 
 def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:

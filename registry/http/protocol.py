@@ -27,6 +27,7 @@ import msgspec
 import uvicorn
 from starlette.types import ASGIApp, Message, Scope
 
+from registry.agent.access.revocation import RightsChanged
 from registry.agent.process.collector import REQUESTS_PER_COLLECTION, collect_after_requests
 from registry.http.api import TEXT_TYPE, ApiResponse, decode_path
 from registry.http.asgi import FINISHED_RESPONSE, encode_headers, http_date, split_target
@@ -597,7 +598,10 @@ class ApiProtocol(asyncio.Protocol):
 
     async def _respond(self, exchange: _Exchange, response: ApiResponse) -> None:
         if response.stream is not None:
-            await self._send_stream(exchange, response, response.stream)
+            try:
+                await self._send_stream(exchange, response, response.stream)
+            except RightsChanged:
+                return  # the connection closes without the last chunk
         elif not exchange.has_started:
             self._memory.begin_answer(response)
             await self._send(exchange, response.body, response.head)

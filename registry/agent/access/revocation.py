@@ -11,6 +11,10 @@ from registry.acl.rights import Rights
 from registry.agent.protocols import RightsSource
 
 
+class RightsChanged(Exception):
+    """A stream is cut off. Its client must not take it for complete."""
+
+
 class TokenHolder(Protocol):
     """Acts with a token. `resolver` is None while access control is off."""
 
@@ -64,15 +68,20 @@ async def until_rights_change(holder: TokenHolder, rights: Rights) -> AsyncItera
 
 
 async def while_rights_last(
-    holder: TokenHolder, rights: Rights, parts: AsyncIterator[bytes]
+    holder: TokenHolder, rights: Rights, parts: AsyncIterator[bytes], *, is_feed: bool
 ) -> AsyncIterator[bytes]:
-    """Yield the parts of a stream until the holder's token no longer has `rights`."""
+    """Yield the parts of a stream until the holder's token no longer has `rights`.
+
+    Then a feed, which is complete after any part, ends. Any other stream raises `RightsChanged`.
+    """
     try:
         with _following(holder, rights) as interrupter:
             while True:
                 part = None
                 async with interrupter.interruptible():
                     part = await anext(parts, None)
+                if interrupter.has_changed and not is_feed:
+                    raise RightsChanged
                 if part is None or interrupter.has_changed:
                     return
                 yield part

@@ -369,7 +369,7 @@ async def monitor(request: ApiRequest) -> ApiResponse:
         raise HttpError(400, f"Bad request: {problem}") from problem
     is_bare = not await _reads_all_names(request)
     lines = _lines(request.agent.log_tap, level, as_json=_LOG_JSON.of(request), is_bare=is_bare)
-    return ApiResponse(200, content_type=TEXT_TYPE, stream=lines)
+    return ApiResponse(200, content_type=TEXT_TYPE, stream=lines, is_feed=True)
 
 
 async def _reads_all_names(request: ApiRequest) -> bool:

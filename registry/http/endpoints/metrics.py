@@ -75,7 +75,8 @@ def _process_text() -> str:
 @routes.get(f"{_PATH}/stream", Answer(MetricsObject), _AGENT_READ)
 async def stream_metrics(request: ApiRequest) -> ApiResponse:
     """Send the metrics of each interval as one line when it ends, until the client disconnects."""
-    return ApiResponse(200, content_type=JSON_TYPE, stream=_intervals(request.agent.metrics))
+    intervals = _intervals(request.agent.metrics)
+    return ApiResponse(200, content_type=JSON_TYPE, stream=intervals, is_feed=True)
 
 
 async def _intervals(metrics: Metrics) -> AsyncIterator[bytes]:

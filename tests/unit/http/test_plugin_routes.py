@@ -21,6 +21,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from registry.config.values import AgentConfig, HttpConfig
@@ -180,7 +181,76 @@ async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Pa
     )
 
 
+@pytest.mark.parametrize("is_mounted", [False, True])
+async def test_an_application_gets_no_path_with_a_second_meaning(
+    protocol: str, tmp_path: Path, is_mounted: bool
+) -> None:
+    root = tmp_path / "v1" / "files"
+    for name in ("pub/a", "pub/secret", "pub/blocked", "priv/a"):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(name)
+    mount = Mount("/v1/files", StaticFiles(directory=root))
+    route = mount if is_mounted else Route("/v1/files/{name:path}", StaticFiles(directory=tmp_path))
+    plugin = plugin_with(HttpRoute(route, needs=("key", "{argument}", "read")))
+    http_config = {"protocol": protocol, "block_endpoints": ["/v1/files/pub/blocked"]}
+    expected = {
+        "pub/a": 200,
+        "pub%2fa": 200,
+        "priv/a": 403,
+        "pub/secret/": 403,
+        "pub/%2e%2e/priv/a": 400,
+        "pub/..%2fpriv/a": 400,
+        "pub/..%5cpriv/a": 400,
+        "pub/%2e/blocked": 400,
+        "pub/%2fblocked": 400,
+        "pub/secret/%2e": 400,
+        "pub/secret%0a": 400,  # the `$` of Starlette's patterns matches before a line break
+    }
+    async with closed_agent({"mine": plugin}, http_config=http_config) as agent:
+        token = await agent.grant("key_prefix:pub/:read", "key:pub/secret:deny")
+        found = {path: await agent.status(token, f"GET /v1/files/{path}") for path in expected}
+    assert found == expected
+
+
+async def test_a_redirect_keeps_the_prefix_of_a_proxy(serve: Serve) -> None:
+    client = await serve(HttpRoute(Mount("/v1/mine", Starlette(routes=[Route("/a", echo)]))))
+    for headers, location in (
+        ({}, "/v1/mine/a?b"),
+        ({"X-Forwarded-Prefix": "/consul"}, "/consul/v1/mine/a?b"),
+        ({"X-Forwarded-For": "192.0.2.1"}, "../../../v1/mine/a?b"),
+    ):
+        assert (await client.get("/v1/mine/a/?b", headers=headers)).headers["Location"] == location
+
+
+async def test_a_body_with_two_lengths_is_rejected(serve: Serve) -> None:
+    client = await serve()
+    reader, writer = await asyncio.open_connection("127.0.0.1", client.base_url.port)
+    writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n")
+    writer.write(b"Content-Length: 11\r\n\r\n1\r\na\r\n0\r\n\r\n")
+    async with asyncio.timeout(10):
+        assert await reader.readline() == b"HTTP/1.1 400 Bad Request\r\n"
+        await reader.read()  # until the server closes
+    writer.close()
+
+
 # Streams
+
+
+async def test_a_stream_that_loses_its_rights_is_incomplete(protocol: str) -> None:
+    async def lines() -> AsyncIterator[bytes]:
+        yield b"first"
+        await asyncio.Future()
+
+    async def export(request: Request) -> Response:
+        return StreamingResponse(lines())
+
+    plugin = plugin_with(HttpRoute(Route("/v1/mine", export), needs=("key", "a", "read")))
+    async with closed_agent({"mine": plugin}, http_config={"protocol": protocol}) as agent:
+        token = await agent.grant("key:a:read")
+        async with agent.running.http.stream("GET", f"/v1/mine?token={token}") as response:
+            await agent.change(token, "key:b:read")
+            with pytest.raises(httpx.RemoteProtocolError):
+                await response.aread()
 
 
 async def test_bodies_stream_in_both_directions(serve: Serve) -> None:
@@ -303,7 +373,7 @@ async def test_the_error_of_a_failing_route_names_its_plugin(
     client = await serve(HttpRoute(route, limit_s=1))
     response = await client.get("/v1/mine/a")
     assert response.status_code == 500
-    assert "plugin mine failed in registry_http_routes" in response.text
+    assert response.text == "plugin mine failed in registry_http_routes; the agent's log has more"
     assert errors(plugins) == [reason]
 
 
