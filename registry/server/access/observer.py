@@ -25,13 +25,12 @@ METRIC: Final = "acl.would_deny"
 
 
 class RightsObserver:
-    """The record of one gate. Create it on the event loop; its rights work in each thread."""
+    """The record of one gate. Call `watched` on the event loop; its rights work in each thread."""
 
     def __init__(self, *, observes: bool, count: Callable[..., None]) -> None:
         """`count` is `Metrics.count`."""
         self.usage = UsageLog(lambda: time.time_ns() // 1_000_000)
         self._observes, self._count = observes, count
-        self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._uncounted: Counter[tuple[str, str]] = Counter()
         self._log_limiter = LogLimiter(LINES_MAX, PERIOD_S)
@@ -39,13 +38,14 @@ class RightsObserver:
     def watched(self, rights: Rights, on_use: Callable[[Need], None] | None = None) -> Rights:
         """Return rights that pass each use to `on_use`, or else record it in `usage`."""
         on_use = on_use or partial(self.usage.add, rights.accessor)
-        return RecordingRights(rights, on_use, self._report if self._observes else None)
+        report = partial(self._report, asyncio.get_running_loop()) if self._observes else None
+        return RecordingRights(rights, on_use, report)
 
-    def _report(self, denial: Decision) -> None:
+    def _report(self, loop: asyncio.AbstractEventLoop, denial: Decision) -> None:
         resource, name, access = denial.need
         with self._lock:
             if not self._uncounted:
-                self._loop.call_soon_threadsafe(self._update_metrics)
+                loop.call_soon_threadsafe(self._update_metrics)
             self._uncounted[resource, access] += 1
             if not self._log_limiter.admits(denial):
                 return

@@ -13,6 +13,7 @@ import pytest
 
 from registry.agent.process.banner import start_banner
 from registry.testing.in_process import InProcessAgent
+from registry.testing.process import AgentProcess, wait_until
 from support.holders import MASTER, ROOT, Holder, agent_with_acl, new_holder, run_command
 
 OBSERVE = {"mode": "observe"}
@@ -159,3 +160,11 @@ async def test_a_suggestion_covers_all_servers_and_client_agents(tmp_path: Path)
         'key "a" { policy = "write" }',
         'key "b" { policy = "read" }',
     ]
+
+
+def test_an_agent_process_starts_in_observe_mode(tmp_path: Path) -> None:
+    """Unlike an agent inside a test, it creates the observer before its event loop runs."""
+    acl = {"enabled": True, "default_policy": "deny", "mode": "observe"}
+    with AgentProcess(tmp_path, config={"acl": acl}) as agent:
+        assert agent.client.kv_put("a", b"1")
+        wait_until(lambda: "observe mode allows" in agent.log_tail(10_000), agent.log_tail)
