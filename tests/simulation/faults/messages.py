@@ -32,8 +32,9 @@ async def bad_messages(cluster: Cluster) -> None:
 
     cluster.note("messages disturbed", f"loss={loss} delay_s_max={delay_s_max}")
     with ExitStack() as stack:
-        for driver in (each.driver for each in cluster.servers if each.is_running):
-            if "receive" not in vars(driver):  # otherwise an earlier fault disturbs it
-                disturbed = partial(disturb, driver.receive)
-                stack.enter_context(patch.object(driver, "receive", disturbed))
+        for server in (each for each in cluster.servers if each.is_running):
+            received = server.driver._loop.transport.received
+            if "publish" not in vars(received):  # otherwise an earlier fault disturbs it
+                disturbed = partial(disturb, received.publish)
+                stack.enter_context(patch.object(received, "publish", disturbed))
         await cluster.linger()
