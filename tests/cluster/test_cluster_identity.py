@@ -170,6 +170,7 @@ def test_a_blank_primary_changes_no_rights_in_other_datacenters(start: Start) ->
     old = new_token()
     wait_for_status(lambda now: now["ReplicatedTokenIndex"] >= old["ModifyIndex"])
     assert writes(three, old)
+    wait_for_log(three, "ACL replication is up to date")  # it has recorded the primary's identity
     backup = root(one).get("/v1/snapshot").body
     start_blank(one)
     new = new_token()
