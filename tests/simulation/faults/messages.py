@@ -33,7 +33,7 @@ async def bad_messages(cluster: Cluster) -> None:
     cluster.note("messages disturbed", f"loss={loss} delay_s_max={delay_s_max}")
     with ExitStack() as stack:
         for server in (each for each in cluster.servers if each.is_running):
-            received = server.driver._loop.transport.received
+            received = server.server.network.transport.received
             if "publish" not in vars(received):  # otherwise an earlier fault disturbs it
                 disturbed = partial(disturb, received.publish)
                 stack.enter_context(patch.object(received, "publish", disturbed))
