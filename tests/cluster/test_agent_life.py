@@ -201,6 +201,7 @@ def test_the_log_is_also_written_to_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
+@pytest.mark.slow
 def test_registrations_survive_a_restart(agent: AgentProcess, how: str) -> None:
     put(agent, "/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": {"TTL": "1h"}})
     put(agent, "/v1/agent/check/register", {"Name": "disk", "TTL": "1h"})

@@ -145,6 +145,7 @@ def cases(victim: Victim, chance: random.Random) -> Iterator[tuple[str, str, str
             yield from ((*chance.choice(with_data or files), how) for how in chosen)
 
 
+@pytest.mark.slow
 async def test_every_kind_of_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     seed = seed_from("REGISTRY_DAMAGE_SEED")
     print(f"REGISTRY_DAMAGE_SEED={seed}")

@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import registry
 
 MODULE = """
@@ -55,6 +57,7 @@ asyncio.run(use())
 """
 
 
+@pytest.mark.slow
 def test_a_new_type_is_known_everywhere(tmp_path: Path) -> None:
     copy = shutil.copytree(Path(registry.__file__).parent, tmp_path / "registry")
     (copy / "agent/checks/redis.py").write_text(MODULE)
