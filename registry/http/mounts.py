@@ -98,6 +98,11 @@ class AsgiCall:
         response.headers = [each for each in headers if each[0] not in dropped]
         return response
 
+    async def wait_for_end(self) -> None:
+        """Wait until an application that has sent its whole response has returned."""
+        if self._task is not None and self._is_complete.is_set():
+            await asyncio.wait([self._task])
+
     def close(self) -> None:
         """Cancel the application, unless it has responded: then its background tasks go on."""
         if self._task is not None and not self._is_complete.is_set():

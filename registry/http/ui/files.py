@@ -78,6 +78,7 @@ def route_of(pipeline: RequestPipeline) -> ApiRoute:
     async def serve(call: AsgiCall, request: ApiRequest) -> ApiResponse:
         # HEAD needs the body too, for the length after compression.
         response = await call.response(mount.handle, request, method="GET")
+        await call.wait_for_end()  # it closes the file after its last message
         response.is_file = True
         return response
 

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import anyio
 import httpx
 import pytest
 
@@ -257,3 +258,20 @@ async def test_a_directory_without_a_page(tmp_path: Path) -> None:
     async with browser(dir=str(tmp_path)) as client:
         answer = await client.get("/ui/")
     assert (answer.status_code, answer.text) == (404, "ui_config.dir has no index.html")
+
+
+async def test_a_file_is_closed_before_its_response_leaves(
+    foreign: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise an agent that stops at that moment leaves the file open."""
+    close, closed = anyio.AsyncFile.aclose, []
+
+    async def close_late(file: anyio.AsyncFile[bytes]) -> None:
+        await asyncio.sleep(0.05)
+        await close(file)
+        closed.append(file)
+
+    monkeypatch.setattr(anyio.AsyncFile, "aclose", close_late)
+    async with browser(dir=str(foreign)) as client:
+        assert (await client.get("/ui/static/app.js")).text == "first"
+        assert len(closed) == 1
