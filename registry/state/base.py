@@ -6,7 +6,7 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
@@ -199,6 +199,8 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
     #: Whether an unknown token counts as one without rights, instead of being refused.
     ignores_token: ClassVar[bool] = False
+    #: The resources whose rules can remove rows from the answer, for `may_hide`.
+    filtered_by: ClassVar[tuple[str, ...]] = ()
 
     def __init_subclass__(cls) -> None:
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "rows"}:
@@ -211,6 +213,26 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     def visible(self, rights: Rights, value: Any) -> Any:
         """The part of a value that the token may see. Not called for None and `Refused`."""
         raise NotImplementedError
+
+    def captured_token(self, reader: Reader) -> str:
+        """A stored token whose rights replace those of the caller, or ""."""
+        return ""
+
+    def listed_prefixes(self) -> Sequence[bytes]:
+        """The prefixes of keys that need the right `list` with `acl.enable_key_list_policy`."""
+        return ()
+
+    def may_hide(self, rights: Rights) -> bool:
+        """Whether the rules could remove rows from the answer, whatever the state holds."""
+        return any(map(rights.hides_some, self.filtered_by))
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        """Whether the arguments select by something that the token may not read.
+
+        The answer then counts as filtered even if no row was removed, so that a caller cannot guess
+        hidden names. `is_empty` describes the answer.
+        """
+        return False
 
     def run_as(self, rights: Rights, reader: Reader) -> tuple[int, Any]:
         """`run` for a token. A query that counts or merges rows overrides it, and filters first."""
@@ -230,6 +252,7 @@ class DiscoveryQuery(Query, frozen=True, kw_only=True):
     """A read of the catalog, of health or of prepared queries whose response names its mode."""
 
     tells_consistency: ClassVar[bool] = True
+    filtered_by: ClassVar[tuple[str, ...]] = ("node", "service")
 
 
 class Rows:

@@ -49,6 +49,15 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    def listed_prefixes(self) -> list[bytes]:
+        return [self.prefix]
+
+    def may_hide(self, rights: Rights) -> bool:
+        return rights.hides_some("key", self.prefix)
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and rights.hides_all("key", self.prefix)
+
     def rows(self, reader: Reader) -> Generator[KvPair, None, int]:
         return self.rows_as(ALL_RIGHTS, reader)
 
@@ -105,6 +114,15 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
 
     authorize = any_token
     visible = unfiltered
+
+    def listed_prefixes(self) -> list[bytes]:
+        return [self.prefix]
+
+    def may_hide(self, rights: Rights) -> bool:
+        return rights.hides_some("key", self.prefix)
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and rights.hides_all("key", self.prefix)
 
     def rows(self, reader: Reader) -> Generator[bytes, None, int]:
         return self.rows_as(ALL_RIGHTS, reader)

@@ -350,6 +350,7 @@ class ListQueries(DiscoveryQuery, tag="query-list", frozen=True, kw_only=True):
 
     waits_for = (table_topic("queries"),)
 
+    filtered_by = ("query",)
     authorize = any_token
     visible = listed_queries
 

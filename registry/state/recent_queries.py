@@ -49,6 +49,9 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    def listed_prefixes(self) -> list[bytes]:
+        return [part.name for part in self.parts if part.kind == "prefix"]
+
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, Changed]:
         return self.find_as(ALL_RIGHTS, memory, cluster_id)
 

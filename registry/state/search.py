@@ -73,6 +73,15 @@ class KvSearch(Query, tag="kv-search", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    def listed_prefixes(self) -> list[bytes]:
+        return [self.prefix]
+
+    def may_hide(self, rights: Rights) -> bool:
+        return rights.hides_some("key", self.prefix)
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return self.may_hide(rights)
+
     def run(self, reader: Reader) -> tuple[int, SearchHits]:
         return self.run_as(ALL_RIGHTS, reader)
 

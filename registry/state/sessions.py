@@ -30,6 +30,7 @@ from registry.acl.rights import Rights
 from registry.state import kv
 from registry.state.access import (
     any_token,
+    has_right,
     rows_where,
     validate_stored,
 )
@@ -273,8 +274,12 @@ class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
 
     id: str
 
+    filtered_by = ("session",)
     authorize = any_token
     visible = rows_where(_may_read)
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and self.may_hide(rights)
 
     def run(self, reader: Reader) -> tuple[int, list[Session] | Refused]:
         session = find_session(reader, self.id)
@@ -291,6 +296,7 @@ class SessionList(Query, tag="session-list", frozen=True, kw_only=True):
 
     waits_for = (table_topic("sessions"),)
 
+    filtered_by = ("session",)
     authorize = any_token
     visible = rows_where(_may_read)
 
@@ -303,8 +309,12 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
 
     node: str
 
+    filtered_by = ("session",)
     authorize = any_token
     visible = rows_where(_may_read)
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and not has_right(rights, "session", self.node, "read")
 
     def run(self, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), list(sessions_of_node(reader, self.node))

@@ -23,9 +23,6 @@ from registry.state.acl.grants import RIGHTS_TOPIC, Grant, rights_of
 from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.machine import StateMachine
-from registry.state.prepared import ExecuteQuery
-from registry.state.recent_queries import ChangedAfter
-from registry.state.search import KvSearch
 from registry.state.topics import ALL, Topic
 from registry.values.bounded_dict import BoundedDict
 
@@ -126,9 +123,7 @@ class Gate:
 
     async def prepare_read(self, query: Query, token: str) -> None:
         """`prepare` for the token that `admit` will use."""
-        if type(query) is ExecuteQuery:
-            token = query.captured_token(self._reader) or token
-        await self.prepare(token, query.ignores_token)
+        await self.prepare(query.captured_token(self._reader) or token, query.ignores_token)
 
     def _look_up(self, token: str) -> Clearance | None:
         known = self._known.pop(token, None)
@@ -155,12 +150,11 @@ class Gate:
 
     def admit(self, query: Query, token: str) -> Clearance:
         """The rights with which a query runs. Raises `PermissionDenied`."""
-        if type(query) is ExecuteQuery:
-            token = query.captured_token(self._reader) or token
+        token = query.captured_token(self._reader) or token
         clearance = self.clearance(token, query.ignores_token)
         query.authorize(clearance.rights, self._reader)
         if self._key_list_policy:
-            for prefix in _listed_prefixes(query):
+            for prefix in query.listed_prefixes():
                 clearance.rights.validate("key", prefix, "list")
         return clearance
 
@@ -169,11 +163,3 @@ class Gate:
         if not isinstance(query, KvList | KvKeys):
             return False
         return self.clearance(token).rights.hides_all("key", query.prefix)
-
-
-def _listed_prefixes(query: Query) -> list[bytes]:
-    if isinstance(query, KvList | KvKeys | KvSearch):
-        return [query.prefix]
-    if isinstance(query, ChangedAfter):
-        return [part.name for part in query.parts if part.kind == "prefix"]
-    return []

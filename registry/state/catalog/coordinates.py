@@ -77,6 +77,7 @@ class ListCoordinates(Query, tag="coordinate-nodes", frozen=True, kw_only=True):
 
     waits_for = (table_topic("coordinates"),)
 
+    filtered_by = ("node",)
     authorize = any_token
     visible = rows_where(may_read_node)
 

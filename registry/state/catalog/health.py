@@ -12,6 +12,7 @@ import msgspec
 from registry.acl.rights import Rights
 from registry.state.access import (
     any_token,
+    has_right,
     rows_where,
 )
 from registry.state.access.catalog import (
@@ -91,6 +92,9 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
     authorize = any_token
     visible = rows_where(may_read_check)
 
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and self.node != "" and not has_right(rights, "node", self.node, "read")
+
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         return max_index(reader, "checks"), list(checks_of_node(reader, self.node))
 
@@ -107,6 +111,9 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
 
     authorize = any_token
     visible = rows_where(may_read_check)
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and not has_right(rights, "service", self.name, "read")
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
@@ -210,6 +217,7 @@ class AllHealth(Listing, tag="health-all", frozen=True, kw_only=True):
 
     waits_for = tuple(map(table_topic, _TABLES))
 
+    filtered_by = ("node", "service")
     authorize = any_token
     visible = rows_where(may_read_instance)
 
@@ -237,6 +245,7 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
 
     node: str = ""
 
+    filtered_by = ("node", "service")
     authorize = any_token
 
     def visible(self, rights: Rights, value: list[NodeOverview]) -> list[NodeOverview]:
@@ -249,6 +258,9 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
             for row in value
             if may_read_node(rights, row.node)
         ]
+
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and self.node != "" and not has_right(rights, "node", self.node, "read")
 
     def rows(self, reader: Reader) -> Generator[NodeOverview, None, int]:
         one = get_node(reader, self.node) if self.node else None

@@ -15,6 +15,7 @@ import msgspec
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.state.access import (
     any_token,
+    has_right,
     rows_where,
     unfiltered,
 )
@@ -84,6 +85,7 @@ class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    filtered_by = ("node",)
     authorize = any_token
     visible = rows_where(may_read_node)
 
@@ -114,6 +116,9 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
         return {
             name: tags for name, tags in value.items() if rights.allows("service", name, "read")
         }
+
+    def may_hide(self, rights: Rights) -> bool:
+        return super().may_hide(rights) if self.node_meta else rights.hides_some("service")
 
     def run(self, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         return self._listed(ALL_RIGHTS, reader)
@@ -216,6 +221,9 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
         services = [each for each in value.services if may_read_service(rights, each)]
         return NodeServicesResult(value.node, services)
 
+    def asks_for_hidden(self, rights: Rights, *, is_empty: bool) -> bool:
+        return is_empty and self.node != "" and not has_right(rights, "node", self.node, "read")
+
     def run(self, reader: Reader) -> tuple[int, NodeServicesResult | None]:
         index = max_index(reader, "nodes", "services")
         node = find_node(reader, self.node)
@@ -308,11 +316,15 @@ class CountUsage(Query, tag="catalog-usage", frozen=True, kw_only=True):
 
     is_whole: bool = False
 
+    filtered_by = ("node", "service")
     visible = unfiltered
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         if self.is_whole:
             rights.validate("operator", "", "read")
+
+    def may_hide(self, rights: Rights) -> bool:
+        return not self.is_whole and super().may_hide(rights)
 
     def run(self, reader: Reader) -> tuple[int, Usage]:
         return self.run_as(ALL_RIGHTS, reader)

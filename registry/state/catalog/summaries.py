@@ -46,6 +46,7 @@ class SumUpServices(Listing, tag="health-summaries", frozen=True, kw_only=True):
 
     name: str = ""
 
+    filtered_by = ("node", "service")
     authorize = any_token
     visible = unfiltered
 

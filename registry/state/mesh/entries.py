@@ -320,6 +320,7 @@ class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
 
     kind: str
 
+    filtered_by = ("service",)
     authorize = any_token
     visible = rows_where(
         lambda rights, row: (
