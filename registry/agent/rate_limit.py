@@ -8,12 +8,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from registry.agent.protocols import Backend
 from registry.config.values import RequestLimitsConfig
 from registry.errors import LeaderRateLimited, Overloaded, RateLimited
-from registry.server.operations import limited_operation
 from registry.server.rpc.calls import Call
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.recorder import Recorder
@@ -55,6 +54,20 @@ class RateLimit:
         """Count one request. Raises `Overloaded` if the limit is exceeded."""
         if not self.admits():
             raise Overloaded("rpc rate limit exceeded")
+
+
+class Operation(NamedTuple):
+    name: str
+    is_write: bool
+
+
+def limited_operation(request: object) -> Operation | None:
+    """Return what a command, query or call counts as; None if it is never limited."""
+    if isinstance(request, Command | Query) and request.is_rate_limited:
+        return Operation(request.rpc_name or type(request).__name__, isinstance(request, Command))
+    if isinstance(request, Call) and request.rpc_name:
+        return Operation(request.rpc_name, request.is_write)
+    return None
 
 
 class RequestLimits:

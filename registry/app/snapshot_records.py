@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -16,35 +16,20 @@ from registry.state import kv
 from registry.state.backup.dump import read_dump
 from registry.state.machine import KEEPERS
 from registry.state.tables import Table
-from registry.storage.keys import SEPARATOR, STATE
+from registry.storage.keys import SEPARATOR
 from registry.values.catalog import Check, Node, Service
 
 #: The type of all other tables: indexes and bookkeeping. Their content is not shown.
 INTERNAL: Final = "Internal"
 
-_TYPES: Final = {
-    b"kv": "KVS",
-    b"catalog.nodes": "Register",
-    b"catalog.services": "Register",
-    b"catalog.checks": "Register",
-    b"sessions": "Session",
-    b"coordinates": "CoordinateBatchUpdate",
-    b"queries": "PreparedQuery",
-    b"config-entries": "ConfigEntry",
-    b"operator": "Autopilot",
-    b"acl-tokens": "ACLToken",
-    b"acl-policies": "ACLPolicy",
-    b"acl-roles": "ACLRole",
-    b"acl-methods": "ACLAuthMethod",
-    b"acl-bindings": "ACLBindingRule",
-}
-
-_DECODERS: Final[dict[bytes, Callable[[bytes], Any]]] = {
-    table.prefix: table.decode
+_TABLES: Final[dict[bytes, Table[Any]]] = {
+    table.prefix: table
     for module in KEEPERS
     for table in vars(module).values()
-    if isinstance(table, Table)
+    if isinstance(table, Table) and table.snapshot_type
 }
+
+_TYPES: Final = {kv.ENTRIES: "KVS"} | {key: table.snapshot_type for key, table in _TABLES.items()}
 
 
 class SnapshotRow(NamedTuple):
@@ -67,7 +52,7 @@ class SnapshotRow(NamedTuple):
         try:
             if self.table == kv.ENTRIES:
                 return {"Key": self.name, **_entry(kv.decode_entry(self.value))}
-            return _record(_DECODERS[self.table](self.value))
+            return _record(_TABLES[self.table].decode(self.value))
         except msgspec.MsgspecError as error:
             raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
 
@@ -76,7 +61,7 @@ def read_rows(chunks: Iterable[bytes]) -> Iterator[SnapshotRow]:
     """Yield all rows. Raises `Corrupt`."""
     for key, value in read_dump(chunks):
         table, _, rest = key.partition(SEPARATOR)
-        kind = _TYPES.get(table.removeprefix(STATE), INTERNAL)
+        kind = _TYPES.get(table + SEPARATOR, INTERNAL)
         yield SnapshotRow(kind, table + SEPARATOR, rest, value)
 
 

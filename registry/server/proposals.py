@@ -10,13 +10,13 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, TypeGuard
 
 from registry.errors import NotLeader
 from registry.server.consensus import Consensus
 from registry.server.large_nodes import propose_in_groups
 from registry.server.levels import FeatureLevels
-from registry.server.operations import TIMERS
 from registry.shares import CallBudget
 from registry.state.access.rechecked import Rechecked
 from registry.state.acl.tables import acl_index
@@ -54,7 +54,7 @@ class Proposer:
         self._consensus, self._machine, self._levels = consensus, machine, levels
         #: Three quarters of what consensus takes. The rest is for the leader's own commands.
         self._budget = CallBudget(scale=3)
-        self._timers = {kind: recorder.timer(name).add for kind, name in TIMERS.items()}
+        self._timer = cache(recorder.timer)
         self._observers: dict[type[Command], list[Observer]] = {}
 
     def subscribe(self, kinds: Iterable[type[Command]], observer: Observer) -> None:
@@ -77,8 +77,8 @@ class Proposer:
         stamped = command.stamped(time.time_ns() // 1_000_000)
         data = self._encode(stamped, checked)
         result = await self._budget.run(len(data), lambda: self._submit(stamped, data))
-        if (timer := self._timers.get(type(command))) is not None:
-            timer((time.perf_counter() - began_s) * 1000)
+        if command.timer:
+            self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
 
     def dry_run(self, command: Command) -> Any:

@@ -1,7 +1,11 @@
 """The base classes of commands and queries, and the transaction in which a command runs.
 
-Each family module (`kv`, `sessions`, `prepared`, …) defines its records, tables, commands and
+Each family module (`kv`, `sessions`, `locks`, …) defines its records, tables, commands and
 queries; the catalog, the largest family, has several modules. `registry.state.machine` lists them.
+
+A family that must follow the commands of others defines a function `after_command(tx)`. It is a
+part of every command that was not refused, so the rules of `Command.apply` hold for it. These
+functions run in the order of the families.
 """
 
 from __future__ import annotations
@@ -60,8 +64,7 @@ class Transaction(Overlay):
         self.trees_deleted = 0
         #: Node name and check id of each check whose status the current command changed.
         self.status_changes: list[tuple[str, str]] = []
-        #: The ids of the sessions that the current command ended. The state machine then deletes
-        #: their prepared queries.
+        #: The ids of the sessions that the current command ended, for `after_command`.
         self.ended_sessions: list[str] = []
         self._mark = 0
 
@@ -142,6 +145,16 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: Seconds that the leader may need for this command, in addition to the time for any command.
     takes_s: ClassVar[float] = 0.0
 
+    #: Consul's name for the request, in metrics and logs; "" = the name of the class.
+    rpc_name: ClassVar[str] = ""
+    #: The metric that has the leader's time for this command; "" = none.
+    timer: ClassVar[str] = ""
+    #: False for a command that a rate limit must never hold back, such as a step of a restore.
+    is_rate_limited: ClassVar[bool] = True
+    #: Whether `registry.state.limits` applies. False for a command that only names what is stored,
+    #: which may have any size in a snapshot of 0.x.
+    has_size_limits: ClassVar[bool] = True
+
     #: The leader's wall clock when it proposed the command, in ms since 1970; 0 = not stamped yet.
     now_ms: TimeMs = 0
     origin: WriteOrigin | None = None
@@ -196,6 +209,14 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     tells_consistency: ClassVar[bool] = False
     #: The topics, if they are the same for all arguments. Empty for a query that never blocks.
     waits_for: ClassVar[tuple[Topic, ...]] = ()
+    #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
+    uses_subject_index: ClassVar[bool] = False
+
+    #: Consul's name for the request, in metrics and logs; "" = the name of the class.
+    rpc_name: ClassVar[str] = ""
+    #: False for a query that a rate limit must never hold back. Without the rights of a token, for
+    #: example, no reload could lift the limit.
+    is_rate_limited: ClassVar[bool] = True
 
     #: Whether an unknown token counts as one without rights, instead of being refused.
     ignores_token: ClassVar[bool] = False
@@ -249,7 +270,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
 
 
 class DiscoveryQuery(Query, frozen=True, kw_only=True):
-    """A read of the catalog, of health or of prepared queries whose response names its mode."""
+    """A read that finds nodes or services. Its response names its consistency mode."""
 
     tells_consistency: ClassVar[bool] = True
     filtered_by: ClassVar[tuple[str, ...]] = ("node", "service")

@@ -46,6 +46,7 @@ class KvList(Listing, tag="kv-list", frozen=True, kw_only=True):
     prefix: bytes = b""
     reveals: bool = False  # decrypt the secrets that the token may read
 
+    rpc_name = "KVS.List"
     authorize = any_token
     visible = unfiltered
 
@@ -112,6 +113,7 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
     prefix: bytes = b""
     separator: bytes = b""
 
+    rpc_name = "KVS.ListKeys"
     authorize = any_token
     visible = unfiltered
 

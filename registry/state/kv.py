@@ -482,6 +482,7 @@ class KvSet(Command, tag="kv-set", frozen=True, kw_only=True):
     value: KvValue = b""
     flags: Unsigned = 0
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -500,6 +501,7 @@ class KvCas(Command, tag="kv-cas", frozen=True, kw_only=True):
     flags: Unsigned = 0
     index: Unsigned
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -512,6 +514,8 @@ class KvDelete(Command, tag="kv-delete", frozen=True, kw_only=True):
 
     key: bytes
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    has_size_limits = False
     authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool:
@@ -525,6 +529,8 @@ class KvDeleteCas(Command, tag="kv-delete-cas", frozen=True, kw_only=True):
     key: bytes
     index: Unsigned
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    has_size_limits = False
     authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool:
@@ -536,6 +542,8 @@ class KvDeleteTree(Command, tag="kv-delete-tree", frozen=True, kw_only=True):
 
     prefix: bytes = b""
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    has_size_limits = False
     authorize = needs("key", "write-tree", "prefix")
 
     def apply(self, tx: Transaction) -> bool:
@@ -615,6 +623,7 @@ class KvGet(Query, tag="kv-get", frozen=True, kw_only=True):
     key: bytes
     reveals: bool = False  # decrypt a secret if the token may read it
 
+    rpc_name = "KVS.Get"
     authorize = needs("key", "read", "key")
     visible = unfiltered
 

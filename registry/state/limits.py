@@ -10,22 +10,12 @@ from typing import Final
 import msgspec
 
 from registry.errors import TooLarge
-from registry.state.acl.replicas import DropReplicas, StoreReplicas
 from registry.state.base import Command
-from registry.state.catalog.commands import Deregister, GiveOrder, Register
-from registry.state.catalog.orders import EndOrders, ReportSources
-from registry.state.kv import KvDelete, KvDeleteCas, KvDeleteTree, KvSet
-from registry.state.locks import KvUnlock
-from registry.state.mesh.entries import DeleteConfigEntry
+from registry.state.catalog.commands import Register
+from registry.state.kv import KvSet
 from registry.state.txn import Txn, value_writes
 from registry.values.limits import KEY, validate_copied_tags, validate_sizes
 from registry.values.value_room import USUAL
-
-#: These only name what is stored, which may have any size in a snapshot of 0.x.
-_ABOUT_STORED: Final = frozenset(
-    {KvDelete, KvDeleteCas, KvDeleteTree, KvUnlock, Deregister, DeleteConfigEntry}
-    | {GiveOrder, EndOrders, ReportSources, StoreReplicas, DropReplicas}
-)
 
 #: The verbs of a transaction that can store a new name.
 _STORING_VERBS: Final = frozenset(("set", "cas", "lock"))
@@ -39,7 +29,7 @@ def validate_command(command: Command) -> None:
         KEY.validate(len(command.key))
     elif type(command) is Txn:
         validate_sizes([each for each in command.operations if each.verb in _STORING_VERBS])
-    elif type(command) not in _ABOUT_STORED:
+    elif command.has_size_limits:
         validate_sizes(command)
         if type(command) is Register and command.service is not None:
             validate_copied_tags(command.service.tags, len(command.checks))

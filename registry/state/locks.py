@@ -87,6 +87,7 @@ class KvLock(Command, tag="kv-lock", frozen=True, kw_only=True):
     flags: Unsigned = 0
     session: str
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
     authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -105,6 +106,8 @@ class KvUnlock(Command, tag="kv-unlock", frozen=True, kw_only=True):
     flags: Unsigned = 0
     session: str
 
+    rpc_name, timer = "KVS.Apply", "kvs.apply"
+    has_size_limits = False
     authorize = needs("key", "write", "key")
 
     def apply(self, tx: Transaction) -> bool | Refused:

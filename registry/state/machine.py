@@ -119,6 +119,8 @@ def _tagged_subclasses(base: type[Any], modules: Sequence[ModuleType]) -> tuple[
 COMMANDS: Final = _tagged_subclasses(Command, FAMILIES)
 QUERIES: Final = _tagged_subclasses(Query, FAMILIES)
 
+_LISTENERS: Final = tuple(each.after_command for each in FAMILIES if hasattr(each, "after_command"))
+
 _encoder = msgspec.msgpack.Encoder()
 _command_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Union[COMMANDS])  # noqa: UP007 - built from a tuple
 
@@ -344,8 +346,9 @@ class StateMachine:
             command = _command_decoder.decode(entry.data)
             tx.now_ms = command.now_ms
             result = command.apply(tx)
-            for session_id in tx.ended_sessions:
-                prepared.delete_queries_of_session(tx, session_id)
+            if type(result) is not Refused:
+                for listener in _LISTENERS:
+                    listener(tx)
         except (StorageError, OSError):
             raise  # the store of this server failed, not the command
         except (MemoryError, RecursionError) as error:

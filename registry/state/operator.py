@@ -52,7 +52,7 @@ def settings_in_force(
     return msgspec.structs.replace(record.settings, min_quorum=min_quorum)
 
 
-_TABLE: Table[AutopilotRecord] = Table("operator", AutopilotRecord)
+_TABLE: Table[AutopilotRecord] = Table("operator", AutopilotRecord, snapshot_type="Autopilot")
 
 
 #: The index that reads return while the settings are unset.
@@ -65,6 +65,7 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
     settings: AutopilotSettings
     cas_index: Unsigned | None = None
 
+    is_rate_limited = False
     authorize = needs("operator", "write")
 
     def apply(self, tx: Transaction) -> bool:
@@ -86,6 +87,7 @@ class SetAutopilot(Command, frozen=True, kw_only=True, tag="operator-autopilot")
 class GetAutopilot(Query, frozen=True, kw_only=True, tag="operator-autopilot"):
     """The stored settings, or None if they are unset."""
 
+    is_rate_limited = False
     waits_for = (table_topic("operator"),)
 
     authorize = needs("operator", "read")

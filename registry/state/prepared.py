@@ -61,7 +61,7 @@ class QueryId(msgspec.Struct, frozen=True):
     id: str
 
 
-QUERIES: Table[PreparedQuery] = Table("queries", PreparedQuery)
+QUERIES: Table[PreparedQuery] = Table("queries", PreparedQuery, snapshot_type="PreparedQuery")
 NAMES: Table[QueryId] = Table("query-names", QueryId)
 TEMPLATES: Table[QueryId] = Table("query-templates", QueryId)
 BY_SESSION: Table[QueryId] = Table("query-sessions", QueryId)
@@ -83,6 +83,8 @@ class CreateQuery(Command, tag="query-create", frozen=True, kw_only=True):
 
     query: PreparedQuery
 
+    rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_query_write(rights, self.query)
 
@@ -99,6 +101,8 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
 
     query: PreparedQuery
 
+    rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_query_write(rights, self.query, _find_query(reader, self.query.id))
 
@@ -113,6 +117,8 @@ class DeleteQuery(Command, tag="query-delete", frozen=True, kw_only=True):
     """Delete a query. Returns True, or `Refused` if it does not exist."""
 
     id: str
+
+    rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_query_write(rights, None, _find_query(reader, self.id))
@@ -199,11 +205,13 @@ def _mark_changed(tx: Transaction, query: PreparedQuery) -> None:
     tx.mark_changed(_INDEX, query_topic(query.id), table_topic("queries"))
 
 
-def delete_queries_of_session(tx: Transaction, session_id: str) -> None:
-    for pointer in list(BY_SESSION.scan(tx, fold(session_id))):
-        query = get_query(tx, pointer.id)
-        if query is not None:  # a restored state may have an index row without its query
-            _delete_query(tx, query)
+def after_command(tx: Transaction) -> None:
+    """Delete the queries of the sessions that the command has ended."""
+    for session_id in tx.ended_sessions:
+        for pointer in list(BY_SESSION.scan(tx, fold(session_id))):
+            query = get_query(tx, pointer.id)
+            if query is not None:  # a restored state may have an index row without its query
+                _delete_query(tx, query)
 
 
 # Validation. It happens before the proposal, because the rules for patterns can differ between
@@ -363,6 +371,7 @@ class GetQuery(DiscoveryQuery, tag="query-get", frozen=True, kw_only=True):
 
     id: str
 
+    uses_subject_index = True
     authorize = any_token
     visible = one_query
 
@@ -419,6 +428,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
     segment: str = ""
     connect: bool = False
 
+    rpc_name = "PreparedQuery.Execute"
     authorize = any_token
     visible = _visible_execution
 

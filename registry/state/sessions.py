@@ -60,7 +60,7 @@ _RENEWALS = STATE + encode_parts("session-renewals")
 PLAIN_ROWS: Final = {_NODES: text_key, _CHECKS: text_key, _RENEWALS: u64_row}
 
 
-_sessions = Table("sessions", Session)
+_sessions = Table("sessions", Session, snapshot_type="Session")
 
 
 # Ids and topics
@@ -184,6 +184,8 @@ class SessionCreate(Command, tag="session-create", frozen=True, kw_only=True):
     service_checks: tuple[ServiceCheck, ...] | None = None
     checks: tuple[str, ...] | None = None
 
+    rpc_name, timer = "Session.Apply", "session.apply"
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_on_node(rights, reader, "session", self.node, "write")
 
@@ -228,6 +230,7 @@ class SessionDestroy(Command, tag="session-destroy", frozen=True, kw_only=True):
     id: str
     reason: str = ""
 
+    rpc_name, timer = "Session.Apply", "session.apply"
     authorize = _writes_session
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -257,6 +260,7 @@ class SessionRenew(Command, tag="session-renew", frozen=True, kw_only=True):
 
     id: str
 
+    rpc_name, timer = "Session.Renew", "session.renew"
     authorize = _writes_session
 
     def apply(self, tx: Transaction) -> Session | Refused | None:
@@ -275,6 +279,7 @@ class SessionInfo(Query, tag="session-info", frozen=True, kw_only=True):
     id: str
 
     filtered_by = ("session",)
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(_may_read)
 
@@ -310,6 +315,7 @@ class SessionsOfNode(Query, tag="session-node", frozen=True, kw_only=True):
     node: str
 
     filtered_by = ("session",)
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(_may_read)
 

@@ -2,7 +2,7 @@
 
 The index of a table rises with every write to it. A client that blocks on one node, session or
 absent service would then return for changes of all others. So each command stores its index for
-the topics that it touches, and the reads in `_READS` answer with that of theirs.
+the topics that it touches, and queries with `uses_subject_index` answer with that of theirs.
 
 Topics are hashed to a fixed number of rows, so rows of deleted things need no removal, and no index
 ever falls. If two topics share a row, a read may return early, but it never misses a change. These
@@ -16,12 +16,7 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-from registry.state.acl import legacy, login, policies, tokens
 from registry.state.base import Query, Transaction, max_index
-from registry.state.catalog import coordinates, health, queries
-from registry.state.mesh import entries
-from registry.state.prepared import GetQuery
-from registry.state.sessions import SessionInfo, SessionsOfNode
 from registry.state.topics import ALL, Topic
 from registry.storage.store import Reader
 
@@ -29,21 +24,6 @@ from registry.storage.store import Reader
 ROWS_MAX: Final = 1 << 18
 
 _WITHOUT_ROWS: Final = ("kv", "kv-tree", "authority", ALL[0])
-
-_READS: Final = frozenset(
-    {
-        *(queries.ListServices, queries.ServiceNodes, queries.NodeServices),
-        *(health.NodeChecks, health.ServiceChecks, health.ChecksInState),
-        *(health.ServiceHealth, health.NodeHealth),
-        *(coordinates.GetCoordinates, coordinates.ListCoordinates),
-        *(SessionInfo, SessionsOfNode, GetQuery),
-        *(entries.GetConfigEntry, entries.ListConfigEntries, entries.GatewayServices),
-        *(entries.GatewayHealth, entries.IngressHealth),
-        *(tokens.GetToken, tokens.GetOwnToken, tokens.ListTokens, legacy.ListLegacyTokens),
-        *(policies.GetPolicy, policies.ListPolicies, policies.GetRole, policies.ListRoles),
-        *(login.GetAuthMethod, login.ListAuthMethods, login.GetBindingRule, login.ListBindingRules),
-    }
-)
 
 
 def _row(topic: Topic) -> str:
@@ -60,6 +40,6 @@ def note_subjects(tx: Transaction) -> None:
 
 def subject_index(reader: Reader, query: Query) -> int | None:
     """Return the index for the answer of `query`, or None if the one from its `run` applies."""
-    if type(query) not in _READS:
+    if not query.uses_subject_index:
         return None
     return max_index(reader, *map(_row, query.topics(reader)))

@@ -27,11 +27,15 @@ class Table(Generic[T]):
 
     The key consists of parts, encoded by `registry.storage.keys`. If the parts are in the order of
     the most common listing, that listing is one range.
+
+    `snapshot_type` is Consul's name for the records, under which `registry snapshot inspect` and
+    `decode` show them. Without it they count as bookkeeping, and their content is not shown.
     """
 
-    __slots__ = ("_encode", "decode", "prefix")
+    __slots__ = ("_encode", "decode", "prefix", "snapshot_type")
 
-    def __init__(self, name: str, record: type[T]) -> None:
+    def __init__(self, name: str, record: type[T], snapshot_type: str = "") -> None:
+        self.snapshot_type = snapshot_type
         self.prefix = STATE + encode_parts(name)
         self._encode = msgspec.msgpack.Encoder().encode
         self.decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(record).decode

@@ -209,6 +209,7 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
 
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
 
+    rpc_name, timer = "Txn.Apply", "txn.apply"
     authorize = _authorize_each
     visible = _visible_results
 
@@ -250,6 +251,7 @@ class TxnRead(Query, tag="txn-read", frozen=True, kw_only=True):
     operations: tuple[TxnOperation, ...]
     reveals: bool = False  # decrypt the secrets that the token may read
 
+    rpc_name = "Txn.Read"
     authorize = _authorize_each
     visible = _visible_results
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
-from registry.server.operations import TIMERS
+from registry.state.machine import COMMANDS
 
 _AGENT_COUNTERS = "client.rpc client.rpc.exceeded client.rpc.failed dns.stale_queries"
 
@@ -45,4 +45,5 @@ def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
     if config.acl.enabled:
         metrics.declare(("acl.token.cache_hit", "acl.token.cache_miss"), ("acl.ResolveToken",))
     if config.server:
-        metrics.declare(_SERVER_COUNTERS.split(), [*_SERVER_TIMERS.split(), *TIMERS.values()])
+        timers = [kind.timer for kind in COMMANDS if kind.timer]
+        metrics.declare(_SERVER_COUNTERS.split(), [*_SERVER_TIMERS.split(), *timers])

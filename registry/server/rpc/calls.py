@@ -114,6 +114,12 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
 
     method: ClassVar[str]
 
+    #: Consul's name for the request, in metrics and logs. Only a call with a name counts against
+    #: the server's rate limits: the others run the cluster, or let an operator repair it.
+    rpc_name: ClassVar[str] = ""
+    #: Whether it counts against the rate limit for writes instead of that for reads.
+    is_write: ClassVar[bool] = False
+
     #: Whether an unknown token counts as one without rights, instead of being refused.
     ignores_token: ClassVar[bool] = False
 
@@ -271,6 +277,7 @@ class LeavingCall(Call[bool], frozen=True, array_like=True):
 class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
     """Creates the first management token. Raises `PermissionDenied` the second time."""
 
+    rpc_name, is_write = "ACL.BootstrapTokens", True
     method = "acl-bootstrap"
     repeatable = False
     authorize = any_token
@@ -378,6 +385,7 @@ class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
 class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
     """Makes the leader verify a bearer token. The answer is a new ACL token."""
 
+    rpc_name, is_write = "ACL.Login", True
     method = "login"
     repeatable = False
     takes_s = 10.0  # the time limit of a login type
@@ -475,6 +483,7 @@ class DatacenterServers(msgspec.Struct, frozen=True, array_like=True):
 class DatacentersCall(Call[list[DatacenterServers]], frozen=True, array_like=True):
     """Asks for the datacenters that a server knows, nearest first; empty without a WAN pool."""
 
+    rpc_name = "Catalog.ListDatacenters"
     method = "datacenters"
     authorize = any_token
     ignores_token = True
@@ -508,6 +517,7 @@ class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
     A server does this for the agent, because that token must not leave the servers.
     """
 
+    rpc_name = "PreparedQuery.ExecuteRemote"
     method = "query-failover"
     authorize = any_token
     ignores_token = True
@@ -520,6 +530,7 @@ class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
 class FireCall(Call[None], frozen=True, array_like=True):
     """A user event for all agents of the server's datacenter. `payload` is encoded as in gossip."""
 
+    rpc_name, is_write = "Internal.EventFire", True
     method = "fire"
     authorize = needs("event", "write", "name")
     repeatable = False

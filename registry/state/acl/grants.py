@@ -83,6 +83,7 @@ def _texts_of(reader: Reader, holder: Token | AclRole) -> Iterator[RuleText]:
 class ResolveToken(AclQuery, tag="acl-resolve", frozen=True):
     """The grant of a secret, or None."""
 
+    is_rate_limited = False
     ignores_token = True
 
     secret: str

@@ -75,6 +75,7 @@ class DestroyLegacyToken(GlobalCommand, tag="acl-legacy-destroy", frozen=True, k
 class ListLegacyTokens(AclQuery, Listing, tag="acl-legacy-tokens", frozen=True, kw_only=True):
     """All legacy tokens. They include their secrets, so the query needs acl write."""
 
+    uses_subject_index = True
     reads_tokens = True
     waits_for = (TOKENS_TOPIC,)
 

@@ -60,8 +60,8 @@ class _Owner(msgspec.Struct, frozen=True, array_like=True):
     method: str
 
 
-_METHODS: Final = Table("acl-methods", AclAuthMethod)
-_RULES: Final = Table("acl-bindings", BindingRule)
+_METHODS: Final = Table("acl-methods", AclAuthMethod, snapshot_type="ACLAuthMethod")
+_RULES: Final = Table("acl-bindings", BindingRule, snapshot_type="ACLBindingRule")
 _RULE_IDS: Final = Table("acl-binding-ids", _Owner)
 
 
@@ -272,6 +272,8 @@ class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
 
     name: str
 
+    uses_subject_index = True
+
     def run(self, reader: Reader) -> tuple[int, AclAuthMethod | None]:
         return max_index(reader, _INDEX), find_method(reader, self.name)
 
@@ -282,6 +284,7 @@ class GetAuthMethod(AclQuery, tag="acl-method", frozen=True, kw_only=True):
 class ListAuthMethods(AclQuery, Listing, tag="acl-methods", frozen=True, kw_only=True):
     """All auth methods."""
 
+    uses_subject_index = True
     waits_for = (_topic("method"),)
 
     def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
@@ -293,6 +296,8 @@ class GetBindingRule(AclQuery, tag="acl-binding", frozen=True, kw_only=True):
     """The binding rule with an id, or None."""
 
     id: str
+
+    uses_subject_index = True
 
     def run(self, reader: Reader) -> tuple[int, BindingRule | Refused | None]:
         error = lookup_error("binding rule", self.id)
@@ -306,6 +311,8 @@ class ListBindingRules(AclQuery, Listing, tag="acl-bindings", frozen=True, kw_on
     """The binding rules of one auth method, or with "" of all."""
 
     auth_method: str = ""
+
+    uses_subject_index = True
 
     def rows(self, reader: Reader) -> Generator[BindingRule, None, int]:
         yield from _RULES.scan(reader, *filter(None, [self.auth_method.lower()]))

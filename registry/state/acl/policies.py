@@ -50,6 +50,8 @@ class SetPolicy(GlobalCommand, tag="acl-policy-set", frozen=True, kw_only=True):
     policy: Policy
     new_id: str = ""
 
+    rpc_name, timer = "ACL.PolicySet", "acl.policy.upsert"
+
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
@@ -78,6 +80,8 @@ class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=
 
     id: str
 
+    rpc_name, timer = "ACL.PolicyDelete", "acl.policy.delete"
+
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("policy", self.id):
             return Refused(error)
@@ -92,6 +96,8 @@ class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
 
     link: AclLink
 
+    uses_subject_index = True
+
     def run(self, reader: Reader) -> tuple[int, Policy | Refused | None]:
         error = self.link.id and lookup_error("policy", self.link.id)
         found = Refused(error) if error else POLICIES.find(reader, self.link)
@@ -104,6 +110,7 @@ class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
 class ListPolicies(AclQuery, Listing, tag="acl-policies", frozen=True, kw_only=True):
     """All policies."""
 
+    uses_subject_index = True
     waits_for = (POLICIES.topic,)
 
     def rows(self, reader: Reader) -> Generator[Policy, None, int]:
@@ -116,6 +123,8 @@ class SetRole(GlobalCommand, tag="acl-role-set", frozen=True, kw_only=True):
 
     role: AclRole
     new_id: str = ""
+
+    rpc_name, timer = "ACL.RoleSet", "acl.role.upsert"
 
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
@@ -138,6 +147,8 @@ class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True
 
     id: str
 
+    rpc_name, timer = "ACL.RoleDelete", "acl.role.delete"
+
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("role", self.id):
             return Refused(error)
@@ -149,6 +160,8 @@ class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
     """The role with an id or a name, or None."""
 
     link: AclLink
+
+    uses_subject_index = True
 
     def run(self, reader: Reader) -> tuple[int, AclRole | Refused | None]:
         index = max_index(reader, RULES_INDEX)
@@ -165,6 +178,7 @@ class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
 class ListRoles(AclQuery, Listing, tag="acl-roles", frozen=True, kw_only=True):
     """All roles, or those that link the policy with an id."""
 
+    uses_subject_index = True
     waits_for = (ROLES.topic, LINKS_TOPIC)
 
     policy: str = ""

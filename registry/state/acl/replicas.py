@@ -51,6 +51,8 @@ class ListAclVersions(AclQuery, Listing, tag="acl-versions", frozen=True, kw_onl
 
     with_tokens: bool = False
 
+    is_rate_limited = False
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         rights.validate("acl", "", "write" if self.with_tokens else "read")
 
@@ -73,6 +75,8 @@ class GetReplicas(AclQuery, tag="acl-replicas", frozen=True, kw_only=True):
     kind: ReplicaKind
     ids: tuple[str, ...]
 
+    is_rate_limited = False
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         rights.validate("acl", "", "write" if self.kind == "token" else "read")
 
@@ -93,6 +97,8 @@ class StoreReplicas(AclDuty, tag="acl-replicas-store", frozen=True, kw_only=True
 
     replicas: Replicas
 
+    has_size_limits = False
+
     def apply(self, tx: Transaction) -> None:
         close_bootstrap(tx)  # a server that lacks `primary_datacenter` acts as the primary
         for policy in self.replicas.policies:
@@ -111,6 +117,8 @@ class DropReplicas(AclDuty, tag="acl-replicas-drop", frozen=True, kw_only=True):
 
     kind: ReplicaKind
     ids: tuple[str, ...]
+
+    has_size_limits = False
 
     def apply(self, tx: Transaction) -> None:
         remove = {"policy": POLICIES.remove, "role": ROLES.remove, "token": remove_token}[self.kind]

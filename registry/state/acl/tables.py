@@ -108,8 +108,8 @@ class NamedTable(Table[_Named], Generic[_Named]):
 
     __slots__ = ("names", "noun", "topic")
 
-    def __init__(self, name: str, record: type[_Named], noun: str) -> None:
-        super().__init__(name, record)
+    def __init__(self, name: str, record: type[_Named], noun: str, snapshot_type: str) -> None:
+        super().__init__(name, record, snapshot_type)
         self.names = Table(f"{name}-names", _Pointer)
         self.noun = noun
         self.topic = table_topic(name)
@@ -177,9 +177,9 @@ class NamedTable(Table[_Named], Generic[_Named]):
         tx.mark_changed(RULES_INDEX, RIGHTS_TOPIC, self.topic, *own)
 
 
-POLICIES: Final = NamedTable("acl-policies", Policy, "policy")
-ROLES: Final = NamedTable("acl-roles", AclRole, "role")
-TOKENS: Final = Table("acl-tokens", Token)
+POLICIES: Final = NamedTable("acl-policies", Policy, "policy", snapshot_type="ACLPolicy")
+ROLES: Final = NamedTable("acl-roles", AclRole, "role", snapshot_type="ACLRole")
+TOKENS: Final = Table("acl-tokens", Token, snapshot_type="ACLToken")
 _SECRETS: Final = Table("acl-secrets", _Pointer)
 _EXPIRY: Final = Table("acl-expiry", _Pointer)
 LOGINS: Final = Table("acl-logins", _Pointer)

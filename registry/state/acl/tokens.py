@@ -67,6 +67,8 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
     token: Token
     ttl_ns: int = 0
 
+    rpc_name, timer = "ACL.TokenSet", "acl.token.upsert"
+
     def is_global(self, reader: Reader) -> bool:
         return not self.token.local
 
@@ -144,6 +146,8 @@ class UpdateToken(AclCommand, tag="acl-token-update", frozen=True, kw_only=True)
     token: Token
     ttl_ns: int = 0
 
+    rpc_name, timer = "ACL.TokenSet", "acl.token.upsert"
+
     def is_global(self, reader: Reader) -> bool:
         return not (self.token.local or _is_local(reader, self.token.accessor_id))
 
@@ -177,6 +181,8 @@ class CloneToken(TokenMaker, tag="acl-token-clone", frozen=True, kw_only=True):
     accessor: str
     description: str = ""
 
+    rpc_name, timer = "ACL.TokenClone", "acl.token.clone"
+
     def is_global(self, reader: Reader) -> bool:
         return not _is_local(reader, self.accessor)
 
@@ -197,6 +203,8 @@ class DeleteToken(AclCommand, tag="acl-token-delete", frozen=True, kw_only=True)
     """Delete a token, if it exists."""
 
     accessor: str
+
+    rpc_name, timer = "ACL.TokenDelete", "acl.token.delete"
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         super().authorize(rights, reader)
@@ -233,6 +241,7 @@ def _shown(rights: Rights, token: Token) -> Token:
 class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
     """The token with an accessor, or None. Only acl write shows its secret."""
 
+    uses_subject_index = True
     reads_tokens = True
 
     accessor: str
@@ -287,6 +296,7 @@ class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=
 class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
     """The token with a secret, or None."""
 
+    uses_subject_index = True
     reads_tokens = True
     ignores_token = True
 
@@ -309,6 +319,7 @@ class ListTokens(AclQuery, Listing, tag="acl-tokens", frozen=True, kw_only=True)
     Only acl write shows their secrets.
     """
 
+    uses_subject_index = True
     reads_tokens = True
     waits_for = (TOKENS_TOPIC, LINKS_TOPIC)
 

@@ -134,6 +134,7 @@ class StagePiece(Command, frozen=True, kw_only=True, tag="restore-piece"):
     number: Unsigned
     data: bytes
 
+    is_rate_limited = False
     authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> Refused | None:
@@ -155,6 +156,7 @@ class DropRestore(Command, frozen=True, kw_only=True, tag="restore-drop"):
 
     digest: bytes
 
+    is_rate_limited = False
     authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> None:
@@ -183,6 +185,7 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     digest: bytes
     highest_index: Unsigned = 0
 
+    is_rate_limited = False
     authorize = needs("acl", "write")
 
     def apply(self, tx: Transaction) -> Refused | None:  # `Restores.switch` returns None

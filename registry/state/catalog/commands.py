@@ -113,6 +113,8 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     service: Service | None = None
     checks: tuple[Check, ...] = ()
 
+    rpc_name, timer = "Catalog.Register", "catalog.register"
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         if refused := node_refusal(self.node, self.id):  # Consul reports this first
             raise Rejected(refused.reason)
@@ -191,6 +193,9 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     service_id: str = ""
     check_id: str = ""
 
+    rpc_name, timer = "Catalog.Deregister", "catalog.deregister"
+    has_size_limits = False
+
     def authorize(self, rights: Rights, reader: Reader) -> None:
         """Write on the node is enough to remove anything on it."""
         owner = ""
@@ -226,6 +231,8 @@ class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True,
     holders rely on the TTL.
     """
 
+    timer = ""  # the metric is about the requests of clients
+
     def apply(self, tx: Transaction) -> bool | Refused:
         delete_node(tx, self.node, spares_ttl=True)
         return True
@@ -242,6 +249,8 @@ class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
     service_id: str = ""
     kind: str
     reason: str = ""
+
+    has_size_limits = False
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         validate_owner_write(rights, reader, self.node, self.service_id)

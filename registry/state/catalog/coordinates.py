@@ -40,7 +40,9 @@ class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
     coord: Coordinate
 
 
-COORDINATES: Table[NodeCoordinate] = Table("coordinates", NodeCoordinate)
+COORDINATES: Table[NodeCoordinate] = Table(
+    "coordinates", NodeCoordinate, snapshot_type="CoordinateBatchUpdate"
+)
 
 
 def coordinate_topic(node: str) -> Topic:
@@ -51,6 +53,8 @@ class UpdateCoordinates(Command, tag="coordinate-update", frozen=True, kw_only=T
     """Store coordinates. Those of nodes that are not in the catalog are ignored."""
 
     updates: tuple[NodeCoordinate, ...]
+
+    rpc_name = "Coordinate.Update"
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         for update in self.updates:
@@ -75,6 +79,7 @@ def delete_coordinates(tx: Transaction, node: str) -> None:
 class ListCoordinates(Query, tag="coordinate-nodes", frozen=True, kw_only=True):
     """The coordinates of all nodes: `list[NodeCoordinate]`, by node name."""
 
+    uses_subject_index = True
     waits_for = (table_topic("coordinates"),)
 
     filtered_by = ("node",)
@@ -90,6 +95,7 @@ class GetCoordinates(Query, tag="coordinate-node", frozen=True, kw_only=True):
 
     node: str
 
+    uses_subject_index = True
     authorize = needs("node", "read", "node")
     visible = rows_where(may_read_node)  # the stored name may differ in case
 

@@ -89,6 +89,8 @@ class NodeChecks(DiscoveryQuery, tag="health-node", frozen=True, kw_only=True):
 
     node: str
 
+    rpc_name = "Health.NodeChecks"
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
 
@@ -109,6 +111,8 @@ class ServiceChecks(DiscoveryQuery, tag="health-checks", frozen=True, kw_only=Tr
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    rpc_name = "Health.ServiceChecks"
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
 
@@ -131,6 +135,8 @@ class ChecksInState(DiscoveryQuery, tag="health-state", frozen=True, kw_only=Tru
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    rpc_name = "Health.ChecksInState"
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
 
@@ -160,6 +166,8 @@ class ServiceHealth(DiscoveryQuery, tag="health-service", frozen=True, kw_only=T
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    rpc_name = "Health.ServiceNodes"
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
 
@@ -246,6 +254,7 @@ class NodeHealth(Listing, tag="health-nodes", frozen=True, kw_only=True):
     node: str = ""
 
     filtered_by = ("node", "service")
+    uses_subject_index = True
     authorize = any_token
 
     def visible(self, rights: Rights, value: list[NodeOverview]) -> list[NodeOverview]:

@@ -119,6 +119,7 @@ class EndOrders(Command, tag="order-end", frozen=True, kw_only=True):
     node: str
     indexes: tuple[Unsigned, ...]
 
+    has_size_limits = False
     authorize = writes_node
 
     def apply(self, tx: Transaction) -> bool:
@@ -134,6 +135,7 @@ class ReportSources(Command, tag="sources-tell", frozen=True, kw_only=True):
     node: str
     services: dict[str, RegistrationSource]
 
+    has_size_limits = False
     authorize = writes_node
 
     def apply(self, tx: Transaction) -> bool:

@@ -80,6 +80,7 @@ class NodeServicesResult(msgspec.Struct, frozen=True):
 class ListNodes(DiscoveryQuery, tag="catalog-nodes", frozen=True, kw_only=True):
     """The nodes that have every key/value pair of `node_meta`: `list[Node]`."""
 
+    rpc_name = "Catalog.ListNodes"
     waits_for = (table_topic("nodes"),)
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -110,6 +111,8 @@ class ListServices(DiscoveryQuery, tag="catalog-services", frozen=True, kw_only=
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    rpc_name = "Catalog.ListServices"
+    uses_subject_index = True
     authorize = any_token
 
     def visible(self, rights: Rights, value: dict[str, list[str]]) -> dict[str, list[str]]:
@@ -161,6 +164,8 @@ class ServiceNodes(DiscoveryQuery, tag="catalog-service", frozen=True, kw_only=T
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
 
+    rpc_name = "Catalog.ServiceNodes"
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
 
@@ -213,6 +218,8 @@ class NodeServices(DiscoveryQuery, tag="catalog-node", frozen=True, kw_only=True
 
     node: str
 
+    rpc_name = "Catalog.NodeServices"
+    uses_subject_index = True
     authorize = any_token
 
     def visible(self, rights: Rights, value: NodeServicesResult) -> NodeServicesResult | None:

@@ -51,12 +51,12 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
     id: str
 
 
-NODES: Table[Node] = Table("catalog.nodes", Node)
+NODES: Table[Node] = Table("catalog.nodes", Node, snapshot_type="Register")
 NODE_IDS: Table[NodeName] = Table("catalog.node-ids", NodeName)
-SERVICES: Table[Service] = Table("catalog.services", Service)
+SERVICES: Table[Service] = Table("catalog.services", Service, snapshot_type="Register")
 INSTANCES: Table[Service] = Table("catalog.instances", Service)
 CONNECT: Table[Pointer] = Table("catalog.connect", Pointer)
-CHECKS: Table[Check] = Table("catalog.checks", Check)
+CHECKS: Table[Check] = Table("catalog.checks", Check, snapshot_type="Register")
 NODE_CHECKS: Table[NodeChecksOf] = Table("catalog.node-checks", NodeChecksOf)
 INSTANCE_CHECKS: Table[Check] = Table("catalog.instance-checks", Check)
 CHECKS_BY_SERVICE: Table[Pointer] = Table("catalog.checks-service", Pointer)

@@ -91,7 +91,7 @@ class ConfigEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     modify_index: int = 0
 
 
-ENTRIES: Table[ConfigEntry] = Table("config-entries", ConfigEntry)
+ENTRIES: Table[ConfigEntry] = Table("config-entries", ConfigEntry, snapshot_type="ConfigEntry")
 
 
 def _kind_topic(kind: str) -> Topic:
@@ -145,6 +145,7 @@ class SetConfigEntry(Command, tag="config-set", frozen=True, kw_only=True):
     settings: dict[str, Any]
     cas_index: Unsigned | None = None
 
+    rpc_name, timer = "ConfigEntry.Apply", "config_entry.apply"
     visible = _without_other_services
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
@@ -223,6 +224,8 @@ class DeleteConfigEntry(Command, tag="config-delete", frozen=True, kw_only=True)
     name: str
     cas_index: Unsigned | None = None
 
+    rpc_name, timer = "ConfigEntry.Delete", "config_entry.delete"
+    has_size_limits = False
     visible = _without_other_services
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
@@ -302,6 +305,7 @@ class GetConfigEntry(Query, tag="config-get", frozen=True, kw_only=True):
     kind: str
     name: str
 
+    uses_subject_index = True
     visible = unfiltered
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
@@ -321,6 +325,7 @@ class ListConfigEntries(Query, tag="config-list", frozen=True, kw_only=True):
     kind: str
 
     filtered_by = ("service",)
+    uses_subject_index = True
     authorize = any_token
     visible = rows_where(
         lambda rights, row: (
@@ -355,6 +360,7 @@ class GatewayServices(Query, tag="config-gateway-services", frozen=True, kw_only
 
     gateway: str
 
+    uses_subject_index = True
     authorize = needs("service", "read", "gateway")
     visible = rows_where(
         lambda rights, row: all(
@@ -413,6 +419,7 @@ class IngressHealth(DiscoveryQuery, tag="health-ingress", frozen=True, kw_only=T
     passing_only: bool = False
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    uses_subject_index = True
     authorize = any_token
 
     def visible(self, rights: Rights, value: list[InstanceHealth]) -> list[InstanceHealth]:
@@ -439,6 +446,7 @@ class GatewayHealth(Query, tag="health-gateway", frozen=True, kw_only=True):
 
     gateway: str
 
+    uses_subject_index = True
     authorize = needs("service", "read", "gateway")
     visible = rows_where(may_read_instance)
 
