@@ -8,6 +8,7 @@ from typing import TypedDict
 import msgspec
 
 from registry.background import Pace, in_background
+from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
 from registry.http.operations import Answer, Refusal, argument, rejections
@@ -25,6 +26,7 @@ from registry.http.params import (
 from registry.http.reads import (
     answer,
     apply_filter,
+    ask,
     ask_filtered,
     node_choice,
     node_meta,
@@ -48,6 +50,7 @@ from registry.http.shapes.catalog_views import (
     service_node_view,
     service_view,
 )
+from registry.http.shapes.overviews import SUMMARIES, encode_summaries
 from registry.http.shapes.views import View
 from registry.http.targets import in_datacenter, with_origin, write
 from registry.server.reading.filters import Predicate
@@ -61,7 +64,8 @@ from registry.state.catalog.queries import (
     ServiceInstance,
     ServiceNodes,
 )
-from registry.state.mesh.entries import GatewayService, GatewayServices
+from registry.state.catalog.summaries import sum_up
+from registry.state.mesh.entries import GatewayHealth, GatewayService, GatewayServices
 
 routes = Routes()
 
@@ -234,6 +238,15 @@ async def gateway_services(request: ApiRequest) -> ReadResponse[list[GatewayServ
     """List the services behind a mesh gateway."""
     query = GatewayServices(gateway=GATEWAY.of(request))
     return await answer(request, query, _gateway_service)
+
+
+@routes.get("/v1/internal/ui/gateway-services-nodes/", GATEWAY, *READ, SUMMARIES)
+async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
+    """Summarize the services behind a gateway."""
+    query = GatewayHealth(gateway=GATEWAY.of(request))
+    request.declare(subjects.of_paths(f"/v1/catalog/gateway-services/{query.gateway}"))
+    meta = await ask(request, query, takes_pages=True)
+    return read_response(query, meta, await encode_summaries(meta, sum_up))
 
 
 def _gateway_service(found: GatewayService) -> GatewayServiceObject:

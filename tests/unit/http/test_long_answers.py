@@ -11,8 +11,8 @@ import pytest
 
 from registry.background import Pace
 from registry.http.server import HttpServer
-from registry.http.ui import catalog as internal_ui
-from registry.http.ui.catalog import summary_json
+from registry.http.shapes import overviews
+from registry.http.shapes.overviews import summary_json
 from registry.server.reading import long_reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
@@ -120,7 +120,7 @@ async def test_long_summaries_are_made_with_pauses(
         done.append("summary")
         return summary_json(summary)
 
-    monkeypatch.setattr(internal_ui, "summary_json", show_and_tell)
+    monkeypatch.setattr(overviews, "summary_json", show_and_tell)
     monkeypatch.setattr(Pace, "step", lambda _: done.append("step"))
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         found = (await client.get("/v1/internal/ui/services")).json()
