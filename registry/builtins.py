@@ -1,16 +1,22 @@
-"""The built-in features, registered through the same hooks as plugins.
+"""What every agent has without installing anything: the features, and the core's own engines, check
+types and formats. All are registered through hooks, like plugins.
 
-`registry.app` passes this module to `Plugins.load`. No lower layer imports it.
+`registry.app` passes `load()` to `Plugins.load`. No lower layer imports this module.
 """
 
 from __future__ import annotations
 
+import sys
+from importlib import import_module
 from pathlib import Path
+
+import pluggy
 
 from registry.agent.checks.builtin import CHECK_TYPES
 from registry.agent.watches.handlers import builtin_watch_handlers
 from registry.config.formats import load_hcl, load_json
 from registry.hooks import (
+    PROJECT,
     CheckType,
     DefinitionSource,
     KeyService,
@@ -19,11 +25,35 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
+from registry.plugins import feature_hooks
+from registry.plugins.record import BUILTIN
 from registry.server.login import kubernetes_type as kubernetes
 from registry.server.login.jwt_type import JwtLogin
 from registry.server.secrets.key_file import unwrap, wrap
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
+
+#: The folders of `registry.features`, in the order in which they contribute.
+FEATURES: list[str] = [
+    # one on each line
+]
+
+
+def load() -> dict[str, object]:
+    """Return the built-in plugins by name: this module, and each feature."""
+    features = {name: import_module(f"registry.features.{name}.plugin") for name in FEATURES}
+    return {BUILTIN: sys.modules[__name__], **features}
+
+
+def register_state() -> None:
+    """Add the state of all features to the schema. Call it before any state is opened or read."""
+    from registry.state.machine import SCHEMA  # an agent opens its ports before it loads this
+
+    manager = pluggy.PluginManager(PROJECT)
+    manager.add_hookspecs(feature_hooks)
+    for name, plugin in reversed(load().items()):  # pluggy calls the last one first
+        manager.register(plugin, name)
+    manager.hook.registry_state(schema=SCHEMA)
 
 
 @hookimpl

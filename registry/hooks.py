@@ -677,6 +677,56 @@ class CliCommand(msgspec.Struct, frozen=True, kw_only=True):
     run: Callable[[Namespace], int]
 
 
+class FrontEndServer(Protocol):
+    """Serves clients in some protocol. `start` may raise `registry.errors.ConfigError`."""
+
+    async def start(self) -> None: ...
+    async def run(self) -> None:
+        """Do the work of the front end until cancelled."""
+        ...
+
+    async def drain(self) -> None:
+        """Finish current requests while new clients are still served; must return soon."""
+        ...
+
+    async def stop(self) -> None: ...
+    def configure(self, agent: Any) -> None:
+        """Apply the configuration after a reload."""
+        ...
+
+
+class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
+    """A server that starts and stops with the agent, like the one for DNS.
+
+    A built-in feature's `create` receives the `AgentFacade`.
+    """
+
+    name: str
+    create: Callable[[Any], FrontEndServer]
+
+
+class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
+    """Work that starts each time a server becomes the leader, and is cancelled when that ends.
+
+    A built-in feature's `run` receives the server's `ReplicatedState`.
+    """
+
+    name: str
+    run: Callable[[Any], Coroutine[Any, Any, None]]
+
+
+class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
+    """Answers calls that agents send to a server.
+
+    A built-in feature's `request` is a subclass of `Call`, and its `answer` receives the server's
+    `ReplicatedState` and the call, after the caller's token was checked.
+    """
+
+    name: str
+    request: Any
+    answer: Callable[[Any, Any], Awaitable[Any]]
+
+
 class PluginTasks(Protocol):
     """Runs a plugin's tasks on its event loop while the plugin is started."""
 
@@ -971,6 +1021,34 @@ def registry_dns_filters() -> Iterable[DnsFilter]:
     agent that receives the question, if there are instances for it: on the plugin's own event loop
     if it is async, otherwise in a worker thread. If the hook raises, this plugin's filters are not
     available. Since 0.2.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_front_ends() -> Iterable[FrontEnd]:
+    """Return servers for further protocols.
+
+    Called once at start, on every agent. If the hook raises, this plugin's front ends are not
+    available. Since 0.3.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_leader_tasks() -> Iterable[LeaderTask]:
+    """Return work that only the leader does.
+
+    Called once at start, on servers. If the hook raises, this plugin's tasks do not run. Since 0.3.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_calls() -> Iterable[CallHandler]:
+    """Return handlers of calls between agents.
+
+    Called once at start, on servers. If the hook raises, this plugin's calls fail. Since 0.3.
     """
     raise NotImplementedError
 

@@ -12,7 +12,10 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
+from registry import builtins
 from support import seeds
+
+builtins.register_state()
 
 # Examples have no deadline, since other tests may keep the machine busy.
 settings.register_profile(

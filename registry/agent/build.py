@@ -22,7 +22,7 @@ from collections.abc import (
 )
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.resolver import TokenResolver
@@ -53,7 +53,7 @@ from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.watches.runner import Render, Watches
 from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
-from registry.hooks import MetricsSink
+from registry.hooks import FrontEndServer, MetricsSink
 from registry.membership.serf.values import UserEvent
 from registry.plugins import Plugins
 from registry.plugins.lifecycle import Lifecycle
@@ -65,26 +65,10 @@ from registry.storage.store import Store
 from registry.values.durations import SECOND
 
 
-class FrontEnd(Protocol):
-    """A front end: serves clients over HTTP or DNS. `start` may raise `ConfigError`."""
-
-    async def start(self) -> None: ...
-    async def run(self) -> None:
-        """Do the work of the front end until cancelled."""
-        ...
-
-    async def drain(self) -> None:
-        """Finish current requests while new clients are still served; must return soon."""
-        ...
-
-    async def stop(self) -> None: ...
-    def configure(self, agent: AgentFacade) -> None: ...
-
-
 class FrontEnds(NamedTuple):
     """What the agent needs of the layers above it, which it cannot import."""
 
-    makers: Sequence[Callable[[AgentFacade], FrontEnd]]
+    makers: Sequence[Callable[[AgentFacade], FrontEndServer]]
     #: These convert data to the form of the API, for watches and for the change feed.
     render_watch: Render
     show_record: RowView
@@ -213,7 +197,8 @@ class AgentParts:
             answer_source=role.server.answer_source if isinstance(role, ServerRole) else None,
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
-        self.front_ends = [make(facade) for make in front_ends.makers]
+        makers = (*front_ends.makers, *(each.create for each in self._plugins.front_ends()))
+        self.front_ends = [make(facade) for make in makers]
         self._metrics_feed = StandingTasks(partial(feed, metrics))
         self._metrics_feed.replace(self._metrics_sinks())
         self.expiries = ExpiryWarnings(
@@ -244,6 +229,7 @@ class AgentParts:
         config = self.facade.config
         for front_end in self.front_ends:
             yield front_end.run()
+        yield from self._plugins.from_features("registry_agent_tasks", agent=self.facade)
         yield self._metrics_feed.run()
         yield report(config, self.facade.metrics)
         if config.auto_encrypt.tls:

@@ -283,8 +283,14 @@ class ServerRole(AgentRole):
                 replication_token=replication_token,
                 observer=observer,
             )
-            calls = self._issuer.calls() if self._issuer else {}
-            self.server = build_server(settings, store, machine, host, calls=calls)
+            calls = {
+                **(self._issuer.calls() if self._issuer else {}),
+                **{each.request: each.answer for each in plugins.call_handlers()},
+            }
+            leader_tasks = [each.run for each in plugins.leader_tasks()]
+            self.server = build_server(
+                settings, store, machine, host, calls=calls, leader_tasks=leader_tasks
+            )
         except BaseException:
             self._store.close()
             raise

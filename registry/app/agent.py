@@ -31,12 +31,13 @@ def run(arguments: Sequence[str]) -> int:
     with EarlySignals() as signals:
         atexit.register(_end_quickly, status_of_run)  # first, so that it is called last
         collect_new_objects_only()
-        startup = read_startup(arguments, builtins)
+        startup = read_startup(arguments, builtins.load())
         with early_sockets(startup.loaded.config) as sockets:
             # Clients can connect while the rest of the program loads.
             from registry.agent.process.main import run_agent
             from registry.app.front_ends import front_ends
 
+            builtins.register_state()
             status = run_agent(startup, front_ends(sockets), signals)
         status_of_run.append(status)
         return status

@@ -11,4 +11,4 @@ from registry.plugins import Plugins
 
 def load_all(plugin_dirs: Sequence[str] = ()) -> Plugins:
     """Load the built-in features, the installed plugins and those in these directories."""
-    return Plugins.load([Path(path) for path in plugin_dirs], builtins=builtins)
+    return Plugins.load([Path(path) for path in plugin_dirs], builtins=builtins.load())

@@ -6,15 +6,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from registry.builtins import register_state
 from registry.errors import Corrupt
 from registry.http.shapes.catalog_views import show_record
 from registry.state import kv
 from registry.state.backup.dump import read_dump
-from registry.state.machine import KEEPERS
+from registry.state.machine import SCHEMA
 from registry.state.tables import Table
 from registry.storage.keys import SEPARATOR
 from registry.values.catalog import Check, Node, Service
@@ -22,14 +24,17 @@ from registry.values.catalog import Check, Node, Service
 #: The type of all other tables: indexes and bookkeeping. Their content is not shown.
 INTERNAL: Final = "Internal"
 
-_TABLES: Final[dict[bytes, Table[Any]]] = {
-    table.prefix: table
-    for module in KEEPERS
-    for table in vars(module).values()
-    if isinstance(table, Table) and table.snapshot_type
-}
 
-_TYPES: Final = {kv.ENTRIES: "KVS"} | {key: table.snapshot_type for key, table in _TABLES.items()}
+@cache
+def _tables() -> dict[bytes, Table[Any]]:
+    """The tables whose rows are shown, by prefix."""
+    register_state()
+    return {
+        table.prefix: table
+        for module in SCHEMA.modules
+        for table in vars(module).values()
+        if isinstance(table, Table) and table.snapshot_type
+    }
 
 
 class SnapshotRow(NamedTuple):
@@ -52,16 +57,17 @@ class SnapshotRow(NamedTuple):
         try:
             if self.table == kv.ENTRIES:
                 return {"Key": self.name, **_entry(kv.decode_entry(self.value))}
-            return _record(_TABLES[self.table].decode(self.value))
+            return _record(_tables()[self.table].decode(self.value))
         except msgspec.MsgspecError as error:
             raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
 
 
 def read_rows(chunks: Iterable[bytes]) -> Iterator[SnapshotRow]:
     """Yield all rows. Raises `Corrupt`."""
+    types = {kv.ENTRIES: "KVS"} | {key: table.snapshot_type for key, table in _tables().items()}
     for key, value in read_dump(chunks):
         table, _, rest = key.partition(SEPARATOR)
-        kind = _TYPES.get(table + SEPARATOR, INTERNAL)
+        kind = types.get(table + SEPARATOR, INTERNAL)
         yield SnapshotRow(kind, table + SEPARATOR, rest, value)
 
 

@@ -50,7 +50,7 @@ def validate_paths(
         plugin_dirs=tuple(plugin_dirs),
     )
     try:
-        with closing(load_plugins(flags, builtins)) as plugins:
+        with closing(load_plugins(flags, builtins.load())) as plugins:
             if _is_only_a_part(flags, plugins):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)

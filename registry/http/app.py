@@ -99,6 +99,9 @@ TABLES: tuple[Routes, ...] = (
 def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
     """Return the router, and the plugins that run around its handlers, if there are any."""
     router = Router(TABLES)
+    if agent.plugins is not None:
+        for table in agent.plugins.from_features("registry_endpoints", agent=agent):
+            router.include(table)
     router.include(openapi.routes_of(router))
     if serves_ui(agent.config):
         router.include(panels.pages_of(agent.config))

@@ -14,7 +14,7 @@ import pluggy
 
 from registry import hooks
 from registry.errors import ConfigError, PluginError, RegistryError
-from registry.plugins import guards
+from registry.plugins import feature_hooks, guards
 from registry.plugins.applications import GuardedRoute
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.fields import answer_error
@@ -35,6 +35,7 @@ COLLECT_LIMIT_S = 10.0
 AT_START = frozenset({"registry_storage_engines"})
 
 HOOK_NAMES = [name for name in vars(hooks) if name.startswith("registry_")]
+FEATURE_HOOK_NAMES = [name for name in vars(feature_hooks) if name.startswith("registry_")]
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -67,21 +68,25 @@ class Plugins:
         plugin_dirs: Sequence[Path] = (),
         selection: PluginSelection | None = None,
         *,
-        builtins: object | None,
+        builtins: Mapping[str, object],
     ) -> Plugins:
         """Find and load all plugins that `selection` wants. The others are not even imported.
 
-        `builtins` implements the hooks of the built-in features, if the caller needs them.
+        `builtins` are the built-in plugins by name, if the caller needs them. They come first,
+        and only `selection.disable` leaves one out.
 
         Raises `ConfigError` if a plugin directory does not exist, or if the selection names an
         unknown plugin. A plugin that cannot be loaded raises nothing.
         """
         plugins = cls()
-        if builtins is not None:
-            plugins.add(BUILTIN, builtins, source=BUILTIN)
         wanted = selection or PluginSelection()
+        for name, plugin in builtins.items():
+            if _wants_builtin(wanted, name):
+                plugins.add(name, plugin, source=BUILTIN)
+            else:
+                logger.info("feature disabled feature=%s", name)
         found = [*installed(), *in_directories(plugin_dirs)]
-        names = [each.name for each in found]
+        names = [*(builtins.keys() - {BUILTIN}), *(each.name for each in found)]
         _validate_selection(wanted, names)
         for name in set(wanted.disable) - {*names}:
             # Not an error: a plugin may be uninstalled before it is removed from the configuration.
@@ -98,16 +103,18 @@ class Plugins:
         record = self._record(name, source, version)
         manager = pluggy.PluginManager(hooks.PROJECT)
         manager.add_hookspecs(hooks)
+        manager.add_hookspecs(feature_hooks)
+        allowed = HOOK_NAMES + FEATURE_HOOK_NAMES if source == BUILTIN else HOOK_NAMES
         options = {name: manager.parse_hookimpl_opts(plugin, name) for name in dir(plugin)}
         marked = [found["specname"] or name for name, found in options.items() if found]
-        _record_mistakes(plugin, marked, record)
+        _record_mistakes(plugin, marked, allowed, record)
         try:
             manager.register(plugin, name=record.name)
         except (pluggy.PluginValidationError, ValueError) as error:
             record.failed("load", _last_line(error))
             return
         self._managers[record.name] = manager
-        record.hooks = [hook for hook in HOOK_NAMES if hook in marked]
+        record.hooks = [hook for hook in allowed if hook in marked]
         self._contributions.clear()
 
     def narrow(self, selection: PluginSelection) -> None:
@@ -116,7 +123,11 @@ class Plugins:
         `load` did the same with the part of the selection that was known then.
         """
         self._required = selection.require
-        kept = {name: each for name, each in self._records.items() if each.source == BUILTIN}
+        kept = {
+            name: record
+            for name, record in self._records.items()
+            if record.source == BUILTIN and _wants_builtin(selection, name)
+        }
         for name in sorted(self._records, key=selection.sort_key):
             if selection.wants(name):
                 kept[name] = self._records[name]
@@ -271,6 +282,14 @@ class Plugins:
 
         return call
 
+    def from_features(self, hook: str, **arguments: Any) -> list[Any]:
+        """Call one of `feature_hooks` in the enabled features, and join what they return."""
+        return [
+            item
+            for record in self.records(hook)
+            for item in self.hook_of(record, hook)(**arguments) or ()
+        ]
+
     def contributions_of(self, hook: str, record: PluginRecord) -> list[Any]:
         """The contributions of this plugin to a hook that was collected."""
         return list(self._guarded_items.get((hook, record.name), ()))
@@ -357,6 +376,15 @@ class Plugins:
 
     def dns_filters(self) -> list[hooks.DnsFilter]:
         return self._collect(hooks.DnsFilter)
+
+    def front_ends(self) -> list[hooks.FrontEnd]:
+        return self._collect(hooks.FrontEnd)
+
+    def leader_tasks(self) -> list[hooks.LeaderTask]:
+        return self._collect(hooks.LeaderTask)
+
+    def call_handlers(self) -> list[hooks.CallHandler]:
+        return self._collect(hooks.CallHandler)
 
     def cli_commands(self) -> list[hooks.CliCommand]:
         return self._collect(hooks.CliCommand)
@@ -472,10 +500,20 @@ def _unknown_plugin(name: str, names: Iterable[str], key: str) -> ConfigError:
     return ConfigError(f"there is no plugin {name!r}; known are {known}", field=key)
 
 
-def _record_mistakes(plugin: object, marked: list[str], record: PluginRecord) -> None:
+def _wants_builtin(selection: PluginSelection, name: str) -> bool:
+    return name == BUILTIN or name not in selection.disable
+
+
+def _record_mistakes(
+    plugin: object, marked: list[str], allowed: list[str], record: PluginRecord
+) -> None:
     """Record likely mistakes: hooks that do not exist, and hooks without a mark."""
     for name in marked:
-        if name not in HOOK_NAMES:
+        if name in allowed:
+            continue
+        if name in FEATURE_HOOK_NAMES:
+            record.failed(name, "only built-in features may implement this hook")
+        else:
             near = difflib.get_close_matches(name, HOOK_NAMES, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             record.failed(name, f"there is no hook of this name{hint}")

@@ -23,6 +23,7 @@ from registry.errors import ConfigError, PluginError, RegistryError
 from registry.hooks import (
     AccessDenied,
     AuthMethod,
+    CallHandler,
     ChangeSink,
     CheckResult,
     CheckRunner,
@@ -33,12 +34,14 @@ from registry.hooks import (
     DnsAnswer,
     DnsFilter,
     DnsQuestion,
+    FrontEnd,
     HttpAnswer,
     HttpMiddleware,
     HttpRoute,
     Identity,
     KeyService,
     KvValidator,
+    LeaderTask,
     LogEngine,
     LoginType,
     MetricsSink,
@@ -411,6 +414,10 @@ def guard_command(command: CliCommand, record: PluginRecord, hook: str) -> CliCo
     return replace(command, run=run)
 
 
+def _as_it_is(item: Any, record: PluginRecord, hook: str) -> Any:
+    return item
+
+
 class HookRule(NamedTuple):
     """How contributions of one type are collected."""
 
@@ -438,5 +445,8 @@ RULES: dict[type, HookRule] = {
     DiscoveryProvider: HookRule("registry_discovery_providers", guard_provider),
     UiPanel: HookRule("registry_ui_panels", guard_panel, "{plugin}/{item.slug}"),
     DnsFilter: HookRule("registry_dns_filters", guard_dns_filter),
+    FrontEnd: HookRule("registry_front_ends", _as_it_is),
+    LeaderTask: HookRule("registry_leader_tasks", _as_it_is, "{plugin}/{item.name}"),
+    CallHandler: HookRule("registry_calls", _as_it_is, "{plugin}/{item.name}"),
     CliCommand: HookRule("registry_cli_commands", guard_command),
 }

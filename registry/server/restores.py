@@ -29,7 +29,7 @@ from registry.state.backup.restore import (
 )
 from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused
-from registry.state.machine import KEEPERS, StateMachine
+from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
 from registry.tasks import is_set_within
 
@@ -67,7 +67,7 @@ async def prepare_restore(
 
     `validate_level` raises `ServerTooOld` unless all servers have the given feature level.
     """
-    rows = RowReader(KEEPERS)
+    rows = RowReader(SCHEMA.modules)
     read_all = machine.restores.preparation(command.digest, rows)
     if read_all is None:
         return CONFLICT

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from types import ModuleType
-from typing import Any, Final, Protocol, Union
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -58,14 +57,18 @@ from registry.state.catalog.status_changes import StatusChanges
 from registry.state.changes import ChangeJournal
 from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
+from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
 from registry.state.times import GAP_MS, note_time
 from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 
-#: All modules with commands or queries. Most families have one module.
-FAMILIES: Final = (
+#: The tables, commands and queries: those of the core, and those that features have added.
+SCHEMA: Final = Schema(
+    base,
+    catalog_records,
+    acl_tables,
     level,
     cluster,
     kv,
@@ -101,30 +104,7 @@ FAMILIES: Final = (
     replicas,
 )
 
-#: All modules that store rows in the state.
-KEEPERS: Final = (base, catalog_records, acl_tables, *FAMILIES)
-
-
-def _tagged_subclasses(base: type[Any], modules: Sequence[ModuleType]) -> tuple[type[Any], ...]:
-    """The subclasses of `base` that the modules define, in a fixed order."""
-    return tuple(
-        kind
-        for module in modules
-        for kind in vars(module).values()
-        if isinstance(kind, type) and issubclass(kind, base) and kind.__module__ == module.__name__
-    )
-
-
-#: All types of commands and queries.
-COMMANDS: Final = _tagged_subclasses(Command, FAMILIES)
-QUERIES: Final = _tagged_subclasses(Query, FAMILIES)
-
-_LISTENERS: Final = tuple(each.after_command for each in FAMILIES if hasattr(each, "after_command"))
-
 _encoder = msgspec.msgpack.Encoder()
-_command_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Union[COMMANDS])  # noqa: UP007 - built from a tuple
-
-_TAGS: Final = frozenset(kind.__struct_config__.tag for kind in COMMANDS)
 
 
 class _Tagged(msgspec.Struct):
@@ -143,7 +123,7 @@ def _command_bounds(kind: type) -> msgspec.msgpack.Decoder[Any]:
     Each is created at its first use, because all together take 70 ms.
     """
     # The decoder of all types rejects an unknown one.
-    return bounds_decoder([kind] if kind in COMMANDS else COMMANDS)
+    return bounds_decoder([kind] if kind in SCHEMA.commands else SCHEMA.commands)
 
 
 def encode_command(command: Command) -> bytes:
@@ -168,7 +148,7 @@ def _encode(value: Command | Query) -> bytes:
 def decode_command(raw: bytes) -> Command:
     """Decode a command from another agent. Raises `Corrupt` if this version does not know it."""
     try:
-        command: Command = _command_decoder.decode(raw)
+        command: Command = SCHEMA.command_decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"not a command that this version knows: {error}") from error
     return command
@@ -180,23 +160,17 @@ def _known_tag(raw: bytes) -> str | None:
         tag = _tag_decoder.decode(raw).type
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None
-    return tag if tag in _TAGS else None
+    return tag if SCHEMA.has_command(tag) else None
 
 
 def encode_query(query: Query) -> bytes:
     return _encode(query)
 
 
-@cache
-def _query_decoder() -> msgspec.msgpack.Decoder[Any]:
-    """Created for the first query of another agent, so that it does not delay the start."""
-    return msgspec.msgpack.Decoder(Union[QUERIES])  # noqa: UP007 - built from a tuple
-
-
 def decode_query(raw: bytes) -> Query:
     """Raises `Corrupt` if this version does not know the query."""
     try:
-        query: Query = _query_decoder().decode(raw)
+        query: Query = SCHEMA.query_decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"not a query that this version knows: {error}") from error
     return query
@@ -343,11 +317,11 @@ class StateMachine:
             self._report(ApplyFailure(entry.index, entry.term, tag, None))
             return SKIPPED
         try:
-            command = _command_decoder.decode(entry.data)
+            command = SCHEMA.command_decoder.decode(entry.data)
             tx.now_ms = command.now_ms
             result = command.apply(tx)
             if type(result) is not Refused:
-                for listener in _LISTENERS:
+                for listener in SCHEMA.listeners:
                     listener(tx)
         except (StorageError, OSError):
             raise  # the store of this server failed, not the command

@@ -91,7 +91,8 @@ async def agent_in_process(
         flags = parse_agent_flags([*arguments, f"-config-dir={config_dir}"])
         replaced = PluginSelection(disable=tuple(plugins or ()))
         directories = [Path(path) for path in flags.plugin_dirs]
-        loaded_plugins = Plugins.load(directories, replaced, builtins=builtins)
+        builtins.register_state()
+        loaded_plugins = Plugins.load(directories, replaced, builtins=builtins.load())
         for name, plugin in (plugins or {}).items():
             loaded_plugins.add(name, plugin, source="test")
         loaded = load_flags(flags, loaded_plugins)

@@ -105,7 +105,7 @@ def test_the_agent_reads_yaml_toml_and_json_files(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(YAML)
     (tmp_path / "b.toml").write_text(TOML.replace('"web"', '"api"'))
     (tmp_path / "c.json").write_text('{"service": {"name": "cache"}}')
-    plugins = Plugins.load(builtins=builtins)
+    plugins = Plugins.load(builtins=builtins.load())
     plugins.add("yaml", sys.modules[registry_definition_sources.__module__])
     loaded = load_config(["-dev", f"-config-dir={tmp_path}"], plugins)
     assert [service.name for service in loaded.services] == ["web", "db", "api", "cache"]

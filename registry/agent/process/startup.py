@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -39,7 +39,7 @@ class AgentStartup(NamedTuple):
     loaded: LoadedConfig
 
 
-def read_startup(arguments: Sequence[str], builtins: object) -> AgentStartup:
+def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> AgentStartup:
     """Load the plugins and the configuration for the arguments after `registry agent`.
 
     Raises `ConfigError` with all errors, or `registry.goflags.HelpWanted`.
@@ -50,7 +50,7 @@ def read_startup(arguments: Sequence[str], builtins: object) -> AgentStartup:
     return AgentStartup(flags, plugins, loaded)
 
 
-def load_plugins(flags: AgentFlags, builtins: object) -> Plugins:
+def load_plugins(flags: AgentFlags, builtins: Mapping[str, object]) -> Plugins:
     """Load the plugins that the flags and the configuration files select."""
     return Plugins.load(
         [Path(path) for path in flags.plugin_dirs], plugin_selection(flags), builtins=builtins

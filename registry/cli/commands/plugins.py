@@ -108,7 +108,7 @@ def check(call: Invocation) -> int:
 def cli_commands() -> dict[str, CliCommand]:
     """The commands of the installed plugins, by name."""
     with brief_plugin_errors():
-        return {each.name: each for each in Plugins.load(builtins=None).cli_commands()}
+        return {each.name: each for each in Plugins.load(builtins={}).cli_commands()}
 
 
 @contextmanager

@@ -23,7 +23,7 @@ from registry.errors import Corrupt
 from registry.http.api import encode_json
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
-from registry.state.machine import KEEPERS
+from registry.state.machine import SCHEMA
 
 #: Largest uncompressed `state.bin`, as a protection from zip bombs.
 STATE_BYTES_MAX = 8 << 30
@@ -114,7 +114,7 @@ def read_archive(archive: IO[bytes], pace: Pace) -> IO[bytes]:
     try:
         _verify(*_members(archive, state, pace))
         state.seek(0)
-        for _ in RowReader(KEEPERS).validate_rows(pace.through(read_dump(_pieces(state)))):
+        for _ in RowReader(SCHEMA.modules).validate_rows(pace.through(read_dump(_pieces(state)))):
             """Iterating validates each row."""
     except BaseException:
         state.close()

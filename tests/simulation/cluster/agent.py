@@ -49,7 +49,8 @@ _DRIFT_MAX = 0.05
 @cache
 def _plugins() -> Plugins:
     plugins = Plugins()
-    plugins.add(BUILTIN, builtins, source=BUILTIN)
+    for name, builtin in builtins.load().items():
+        plugins.add(name, builtin, source=BUILTIN)
     plugins.add("simulation", plugin, source=BUILTIN)
     plugins.configure({})
     return plugins

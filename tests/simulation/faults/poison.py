@@ -12,7 +12,7 @@ from registry.rpc.stream import RpcResponse, Side, Stream, StreamPhase
 from registry.server.rpc import calls
 from registry.state.backup.restore import StagePiece, SwitchState, chained
 from registry.state.base import Refused
-from registry.state.machine import COMMANDS, encode_command
+from registry.state.machine import SCHEMA, encode_command
 from registry.state.results import decode_result
 from registry.storage.keys import STATE, encode_parts
 from simulation.cluster.archives import archive_of, dump_of, key_row
@@ -21,7 +21,9 @@ from support.strangers.server_port import INTEGERS, client, extreme
 
 #: Without access control, any caller may change these settings of the whole cluster.
 _SETTINGS = ("acl-", "authority-", "operator-", "state-level", "rechecked")
-_KINDS = [kind for kind in COMMANDS if not str(kind.__struct_config__.tag).startswith(_SETTINGS)]
+_KINDS = [
+    kind for kind in SCHEMA.commands if not str(kind.__struct_config__.tag).startswith(_SETTINGS)
+]
 
 #: Per type of command. tests/unit/state/test_extremes.py searches further, and much faster.
 _VARIANTS = 20

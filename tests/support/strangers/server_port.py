@@ -24,7 +24,7 @@ from registry.server.rpc import calls
 from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.raft_transport import encode_message
 from registry.state.base import ReadOptions
-from registry.state.machine import COMMANDS, QUERIES
+from registry.state.machine import SCHEMA
 from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess
 from registry.values.gossip_keys import KeyOperation
@@ -210,7 +210,7 @@ def calls_with_extremes(target: Target) -> None:
 def writes_extremes(target: Target) -> None:
     """Write every command with extreme values."""
     with suppress(*ENDED), Caller(target.any_server(), client()) as caller:
-        for kind in COMMANDS:
+        for kind in SCHEMA.commands:
             for _ in range(6):
                 caller.ask(
                     calls.WRITE, calls.encode(calls.WriteCall(0, extreme(target.chance, kind)))
@@ -221,7 +221,7 @@ def writes_extremes(target: Target) -> None:
 def reads_extremes(target: Target) -> None:
     """Run every query with extreme values, some as blocking reads without an end."""
     with suppress(*ENDED), Caller(target.any_server(), client()) as caller:
-        for kind in QUERIES:
+        for kind in SCHEMA.queries:
             for number in (0, 2**63 - 1, -1):
                 options = ReadOptions(min_index=number, wait_ms=number)
                 call = calls.ReadCall(0, extreme(target.chance, kind), options)

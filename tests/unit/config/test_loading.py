@@ -1029,7 +1029,7 @@ def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str)
     more = ["-dev", "-enable-local-script-checks"] if only_definitions else []
     flags = parse_agent_flags([*more, f"-config-file={file}"])
     try:
-        prepare(flags, load_plugins(flags, builtins))
+        prepare(flags, load_plugins(flags, builtins.load()))
     except ConfigError as problem:
         outcomes.append(str(problem))
     else:

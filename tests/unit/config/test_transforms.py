@@ -33,7 +33,7 @@ class Transforms:
 
 @pytest.fixture
 def plugins() -> Iterator[Plugins]:
-    plugins = Plugins.load(builtins=builtins)
+    plugins = Plugins.load(builtins=builtins.load())
     yield plugins
     plugins.close()
 

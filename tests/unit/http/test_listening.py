@@ -39,7 +39,7 @@ import registry.cli.commands.agent
 from registry.agent.process.startup import read_startup
 from registry.agent.process.listening import early_sockets
 from registry import builtins
-read_startup(["-dev"], builtins)
+read_startup(["-dev"], builtins.load())
 print(*sys.modules)
 """
 

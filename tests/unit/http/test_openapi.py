@@ -192,7 +192,7 @@ async def handlers() -> Handlers:
     clock, backend = ManualClock(), InstantBackend()
     local = make_local(clock, backend=backend)
     sync = make_sync(local, backend)
-    plugins = Plugins.load(builtins=builtins)
+    plugins = Plugins.load(builtins=builtins.load())
     facade = make_facade(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
     router = core()
     return Handlers(facade, *TABLES, openapi.routes_of(router))

@@ -50,7 +50,7 @@ class OneKind:
 
 @pytest.fixture
 def plugins() -> Plugins:
-    return Plugins.load(builtins=builtins)
+    return Plugins.load(builtins=builtins.load())
 
 
 def reported(plugins: Plugins, name: str) -> dict[str, Any]:
@@ -59,7 +59,7 @@ def reported(plugins: Plugins, name: str) -> dict[str, Any]:
 
 
 def plugin_keys(plugins: Plugins) -> list[str]:
-    builtin = [kind.key for kind in Plugins.load(builtins=builtins).check_types()]
+    builtin = [kind.key for kind in Plugins.load(builtins=builtins.load()).check_types()]
     return [kind.key for kind in plugins.check_types() if kind.key not in builtin]
 
 
@@ -487,7 +487,7 @@ def test_modules_and_packages_in_a_directory_are_loaded(tmp_path: Path) -> None:
     for ignored in ("_private.py", ".hidden.py", "notes.txt"):
         (tmp_path / ignored).write_text("raise RuntimeError")
     (tmp_path / "data").mkdir()
-    plugins = Plugins.load([tmp_path], builtins=builtins)
+    plugins = Plugins.load([tmp_path], builtins=builtins.load())
     assert plugin_keys(plugins) == ["alpha", "json", "zeta"]
     report = reported(plugins, "zeta")
     assert (report["Version"], report["Source"]) == ("1.2", str(tmp_path / "zeta.py"))
@@ -504,7 +504,7 @@ def test_broken_modules_are_reported_and_the_others_loaded(
     (tmp_path / "c_exit.py").write_text("raise SystemExit(1)\n")
     (tmp_path / "d_empty.py").write_text("")
     (tmp_path / "e_good.py").write_text(module("good"))
-    plugins = Plugins.load([tmp_path], builtins=builtins)
+    plugins = Plugins.load([tmp_path], builtins=builtins.load())
     assert plugin_keys(plugins) == ["good"]
     errors = {entry["Name"]: entry["Errors"] for entry in plugins.report()}
     assert "SyntaxError" in errors["a_syntax"][0]
@@ -519,7 +519,7 @@ def test_directories_are_loaded_in_the_given_order(tmp_path: Path) -> None:
     for directory, key in (("second", "a"), ("first", "b")):
         (tmp_path / directory).mkdir()
         (tmp_path / directory / "plugin.py").write_text(module(key))
-    plugins = Plugins.load([tmp_path / "second", tmp_path / "first"], builtins=builtins)
+    plugins = Plugins.load([tmp_path / "second", tmp_path / "first"], builtins=builtins.load())
     assert plugin_keys(plugins) == ["a", "b"]
 
 
@@ -528,16 +528,18 @@ def test_a_disabled_plugin_is_not_imported(
 ) -> None:
     (tmp_path / "unwanted.py").write_text("raise RuntimeError")
     caplog.set_level(logging.INFO, "registry")
-    plugins = Plugins.load([tmp_path], PluginSelection(disable=("unwanted",)), builtins=builtins)
+    plugins = Plugins.load(
+        [tmp_path], PluginSelection(disable=("unwanted",)), builtins=builtins.load()
+    )
     assert "unwanted" not in [entry["Name"] for entry in plugins.report()]
     assert "plugin disabled plugin=unwanted" in caplog.text
 
 
 def test_disabling_an_unknown_plugin_is_only_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    Plugins.load([], PluginSelection(disable=("mistyped",)), builtins=builtins).close()
+    Plugins.load([], PluginSelection(disable=("mistyped",)), builtins=builtins.load()).close()
     assert "disabled plugin is not installed plugin=mistyped" in caplog.text
 
 
 def test_a_missing_plugin_directory_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"plugin-dir: .*none is not a directory"):
-        Plugins.load([tmp_path / "none"], builtins=builtins)
+        Plugins.load([tmp_path / "none"], builtins=builtins.load())

@@ -138,7 +138,7 @@ class Broken:
     ],
 )
 def test_an_unusable_engine_is_refused(role: str, engine: str, text: str, tmp_path: Path) -> None:
-    plugins = Plugins.load(builtins=builtins)
+    plugins = Plugins.load(builtins=builtins.load())
     plugins.add("db", Database())
     plugins.add("broken", Broken())
     flags = [role, "-bind=127.0.0.1", f"-data-dir={tmp_path}", f'-hcl=log_engine="{engine}"']

@@ -207,16 +207,16 @@ def names(plugins: Plugins) -> list[str]:
     ],
 )
 def test_selection(directory: Path, selection: PluginSelection, expected: list[str]) -> None:
-    plugins = Plugins.load([directory], selection, builtins=builtins)
+    plugins = Plugins.load([directory], selection, builtins=builtins.load())
     assert names(plugins) == expected
-    whole = Plugins.load([directory], builtins=builtins)
+    whole = Plugins.load([directory], builtins=builtins.load())
     whole.narrow(selection)  # a selection from a later file has the same effect
     assert names(whole) == expected
 
 
 def test_selecting_an_unknown_plugin_is_refused(directory: Path) -> None:
     with pytest.raises(ConfigError, match=r"plugins.enable: there is no plugin 'd'; known are a, "):
-        Plugins.load([directory], PluginSelection(enable=("d",)), builtins=builtins)
+        Plugins.load([directory], PluginSelection(enable=("d",)), builtins=builtins.load())
 
 
 def test_sections_of_several_files_are_merged() -> None:

@@ -68,7 +68,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
 
 
 def errors_of(plugin: object) -> list[str]:
-    plugins = Plugins.load([], PluginSelection(disable=("mine",)), builtins=builtins)
+    plugins = Plugins.load([], PluginSelection(disable=("mine",)), builtins=builtins.load())
     plugins.add("mine", plugin)
     try_out(plugins)
     (report,) = [each for each in plugins.report() if each["Name"] == "mine"]
@@ -124,7 +124,7 @@ def load(tmp_path: Path, text: str, **selection: Any) -> None:
     """Load and configure the plugins like an agent at its start."""
     (tmp_path / "mine.py").write_text(text)
     wanted = PluginSelection(require=("mine",), **selection)
-    plugins = Plugins.load([tmp_path], wanted, builtins=builtins)
+    plugins = Plugins.load([tmp_path], wanted, builtins=builtins.load())
     plugins.narrow(wanted)
     try:
         plugins.configure({})

@@ -22,8 +22,7 @@ from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvSet
 from registry.state.locks import LockWaits
 from registry.state.machine import (
-    COMMANDS,
-    QUERIES,
+    SCHEMA,
     StateMachine,
     decode_command,
     decode_query,
@@ -82,7 +81,7 @@ def as_received(sent: Command) -> Command:
     return decode_command(_encode(sent)).stamped(START_MS)
 
 
-LOG = st.lists(st.one_of(*map(extreme, COMMANDS)), min_size=1, max_size=12)
+LOG = st.lists(st.one_of(*map(extreme, SCHEMA.commands)), min_size=1, max_size=12)
 
 
 @settings(max_examples=150)
@@ -130,7 +129,7 @@ def filled() -> StateMachine:
 
 
 @settings(max_examples=300)
-@given(query=st.one_of(*(extreme(kind) for kind in QUERIES if kind not in NOT_IN_THE_STORE)))
+@given(query=st.one_of(*(extreme(kind) for kind in SCHEMA.queries if kind not in NOT_IN_THE_STORE)))
 def test_every_query_returns_quickly(filled: StateMachine, query: Query) -> None:
     began = time.process_time()
     try:

@@ -15,7 +15,7 @@ from registry.state.base import Command, Refused, Transaction
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.level import FEATURE_LEVEL
-from registry.state.machine import COMMANDS, SKIPPED, ApplyFailure, StateMachine, encode_command
+from registry.state.machine import SCHEMA, SKIPPED, ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from support.state import checksum
 
@@ -172,7 +172,7 @@ def test_an_entry_of_another_term_is_not_skipped() -> None:
     assert machine.apply(entries(kept(b"a"))) == [True]
 
 
-@pytest.mark.parametrize("kind", COMMANDS)
+@pytest.mark.parametrize("kind", SCHEMA.commands)
 def test_new_commands_need_a_higher_level(kind: type[Command]) -> None:
     is_first = kind.__struct_config__.tag in FIRST_TAGS
     assert (kind.level == 1) == is_first

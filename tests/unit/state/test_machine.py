@@ -25,8 +25,7 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvDelete, KvDeleteTree, KvGet, KvReap, KvSet
 from registry.state.locks import KvLock
 from registry.state.machine import (
-    COMMANDS,
-    QUERIES,
+    SCHEMA,
     StateMachine,
     decode_command,
     decode_query,
@@ -125,8 +124,10 @@ def test_an_unknown_query_is_rejected() -> None:
 @pytest.mark.parametrize(
     ("kinds", "some"),
     [
-        pytest.param(COMMANDS, {"kv-set", "kv-lock", "session-create", "txn"}, id="commands"),
-        pytest.param(QUERIES, {"kv-get", "session-list", "txn-read"}, id="queries"),
+        pytest.param(
+            SCHEMA.commands, {"kv-set", "kv-lock", "session-create", "txn"}, id="commands"
+        ),
+        pytest.param(SCHEMA.queries, {"kv-get", "session-list", "txn-read"}, id="queries"),
     ],
 )
 def test_each_kind_has_a_tag_of_its_own(kinds: tuple[type[Any], ...], some: set[str]) -> None:

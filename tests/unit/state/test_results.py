@@ -17,7 +17,7 @@ from registry.state.catalog.health import NodeHealth, ServiceHealth
 from registry.state.catalog.queries import ListServices, NodeServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvSet
-from registry.state.machine import COMMANDS, QUERIES
+from registry.state.machine import SCHEMA
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.prepared import CreateQuery, ExecuteQuery, RunQuery
 from registry.state.results import decode_result, encode_result, result_type
@@ -40,7 +40,9 @@ def round_trip(kind: type[Command] | type[Query], value: Any) -> Any:
     return decode_result(kind, encode_result(value))
 
 
-@pytest.mark.parametrize("kind", [*COMMANDS, *QUERIES], ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize(
+    "kind", [*SCHEMA.commands, *SCHEMA.queries], ids=lambda kind: kind.__name__
+)
 def test_every_command_and_query_has_a_result_type(kind: type[Command] | type[Query]) -> None:
     """A new one fails here if its return annotation is Any or ambiguous."""
     wanted = result_type(kind)
@@ -107,7 +109,7 @@ async def test_decoded_values_are_equal(backend: InstantBackend, query: Query) -
     assert type(again) is type(value)
 
 
-@pytest.mark.parametrize("query", QUERIES, ids=lambda query: query.__name__)
+@pytest.mark.parametrize("query", SCHEMA.queries, ids=lambda query: query.__name__)
 async def test_every_query_returns_its_annotated_type(
     backend: InstantBackend, query: type[Query]
 ) -> None:

@@ -51,7 +51,7 @@ from registry.state.cluster import GetOrigin
 from registry.state.key_listings import KvCount, KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
 from registry.state.locks import HeldLocks, LockWaits
-from registry.state.machine import COMMANDS, QUERIES, StateMachine, encode_command
+from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.mesh.entries import (
     GatewayHealth,
     GatewayServices,
@@ -293,11 +293,11 @@ def test_readers_of_access_control_are_woken() -> None:
 
 
 def test_every_query_is_tested() -> None:
-    assert set(QUERIES) == set(TESTED_QUERIES) | set(map(type, ACL_QUERIES)) | NEVER_BLOCKING
+    assert set(SCHEMA.queries) == set(TESTED_QUERIES) | set(map(type, ACL_QUERIES)) | NEVER_BLOCKING
 
 
 def test_every_command_is_used() -> None:
     drawn = {type(command) for number in range(HISTORIES) for command in history(number)}
     drawn |= set(map(type, ACL_HISTORY))
-    tags = {str(command.__struct_config__.tag): command for command in COMMANDS}
+    tags = {str(command.__struct_config__.tag): command for command in SCHEMA.commands}
     assert drawn == {tags[tag] for tag in tags if not tag.startswith(NEVER_DRAWN)}

@@ -67,7 +67,7 @@ def test_news_ends_the_sleep_of_gossip() -> None:
 
 
 def test_the_caches_of_the_store(tmp_path: Path) -> None:
-    with closing(Plugins.load([], builtins=builtins)) as plugins:
+    with closing(Plugins.load([], builtins=builtins.load())) as plugins:
         for cache_mb, buffer_mb in ((8, 2), (256, 16)):
             store = open_store(AgentConfig(storage_cache_mb=cache_mb), tmp_path, plugins)
             assert isinstance(store, RocksStore)

@@ -40,7 +40,7 @@ async def local(clock: ManualClock, backend: InstantBackend) -> LocalState:
 async def api(
     serve: Serve, local: LocalState, backend: InstantBackend
 ) -> AsyncIterator[httpx.AsyncClient]:
-    plugins = Plugins.load(builtins=builtins)
+    plugins = Plugins.load(builtins=builtins.load())
     sync = make_sync(local, backend)
     server = await serve(local=local, sync_local=sync.flush, plugins=plugins, backend=backend)
     async with plain_client(f"http://127.0.0.1:{server.port}/v1") as client:

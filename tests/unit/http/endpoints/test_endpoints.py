@@ -238,7 +238,7 @@ async def test_reload_and_leave_do_what_the_agent_does(serve: Any) -> None:
 
 
 async def test_plugins_are_listed(serve: Any) -> None:
-    plugins = Plugins.load(builtins=builtins)
+    plugins = Plugins.load(builtins=builtins.load())
     async with session_of(await serve(plugins=plugins)) as session:
         (reported,) = (await session.get("/v1/agent/plugins")).json()
     assert (reported["Name"], reported["Source"]) == ("builtin", "builtin")

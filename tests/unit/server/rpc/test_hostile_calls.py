@@ -20,7 +20,7 @@ from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
 from registry.state.kv import KvGet, KvSet
-from registry.state.machine import COMMANDS, QUERIES
+from registry.state.machine import SCHEMA
 from registry.values import limits
 from registry.values.catalog import Check
 from support.extremes import drawn, extreme
@@ -31,8 +31,10 @@ PATIENCE_S = 0.05
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_writes = st.one_of(*map(extreme, COMMANDS)).map(lambda command: (calls.WRITE, [_encode(command)]))
-_reads = st.tuples(st.one_of(*map(extreme, QUERIES)), extreme(ReadOptions)).map(
+_writes = st.one_of(*map(extreme, SCHEMA.commands)).map(
+    lambda command: (calls.WRITE, [_encode(command)])
+)
+_reads = st.tuples(st.one_of(*map(extreme, SCHEMA.queries)), extreme(ReadOptions)).map(
     lambda asked: (calls.READ, [_encode(asked[0]), asked[1]])
 )
 

@@ -24,7 +24,7 @@ from registry.state.base import Refused
 from registry.state.cluster import ClusterIdentity, CreateIdentity, cluster_identity
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvGet, KvSet
-from registry.state.machine import KEEPERS, StateMachine, encode_command
+from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
@@ -179,7 +179,7 @@ def test_the_leader_finds_an_invalid_row(replica: Replica) -> None:
     store = replica.machine._store
     store.write(batch)
     switch = replica.stage(replica.dump())
-    prepare = replica.machine.restores.preparation(switch.digest, RowReader(KEEPERS))
+    prepare = replica.machine.restores.preparation(switch.digest, RowReader(SCHEMA.modules))
     assert prepare is not None
     with pytest.raises(BadRow, match='table "kv", row "a/b"'):
         asyncio.run(in_background(prepare))

@@ -36,7 +36,7 @@ from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRelease, KvSet
 from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
-from registry.state.machine import KEEPERS, encode_command
+from registry.state.machine import SCHEMA, encode_command
 from registry.state.mesh.entries import SetConfigEntry
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.prepared import CreateQuery, ExecuteQuery, ListQueries
@@ -125,7 +125,7 @@ def table_of(key: bytes) -> bytes:
 
 def test_rows_of_all_tables_are_valid() -> None:
     replica = full()
-    reader = RowReader(KEEPERS)
+    reader = RowReader(SCHEMA.modules)
     pairs = rows(replica)
     assert list(reader.validate_rows(pairs)) == pairs
     assert reader.highest_index == replica.index
@@ -145,7 +145,7 @@ def test_rows_written_by_random_commands_are_valid(seed: int) -> None:
     for index in range(1, 300):
         command = encode_command(commands.draw(index))
         replica.machine.apply([Entry(index, 1, EntryKind.COMMAND, command)])
-    list(RowReader(KEEPERS).validate_rows(rows(replica)))
+    list(RowReader(SCHEMA.modules).validate_rows(rows(replica)))
 
 
 #: Tables whose values are not validated.
@@ -160,7 +160,7 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
             continue
         damaged = [*pairs[:at], (key, b"\xc1"), *pairs[at + 1 :]]
         with pytest.raises(BadRow, match=f'table "{name}", row "[^"]+": '):
-            list(RowReader(KEEPERS).validate_rows(damaged))
+            list(RowReader(SCHEMA.modules).validate_rows(damaged))
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_a_damaged_row_is_rejected_with_its_name() -> None:
 )
 def test_an_invalid_row_is_rejected(pair: Pair, reason: str) -> None:
     with pytest.raises(BadRow) as problem:
-        list(RowReader(KEEPERS).validate_rows([pair]))
+        list(RowReader(SCHEMA.modules).validate_rows([pair]))
     assert reason in str(problem.value)
 
 

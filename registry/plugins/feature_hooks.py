@@ -1,0 +1,43 @@
+"""The hooks that only built-in features (`registry.features`) may implement.
+
+They hand out the core's own objects and run on the agent's event loop, without guards. An exception
+is a bug of the registry, and stops the start. Code of others must not do this: inside `apply`, for
+example, it would make servers differ and break upgrades.
+
+The types belong to higher layers, so the docstrings name them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Iterable
+from typing import Any
+
+from registry.hooks import hookspec
+
+
+@hookspec
+def registry_state(schema: Any) -> None:
+    """Add the modules with the feature's tables, commands and queries to `schema`, a
+    `registry.state.schema.Schema`.
+
+    Called before any state is opened, even if the feature is disabled: servers must stay equal.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_endpoints(agent: Any) -> Iterable[Any]:
+    """Return tables of endpoints (`registry.http.api.Routes`) for the agent, an `AgentFacade`.
+
+    Called when the HTTP server is created, and when a reload changes the plugins in use.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_agent_tasks(agent: Any) -> Iterable[Coroutine[None, None, None]]:
+    """Return work that runs until the agent, an `AgentFacade`, stops. A failure ends the agent.
+
+    Called once, after the front ends have started.
+    """
+    raise NotImplementedError

@@ -1,0 +1,69 @@
+"""`Schema`: the tables, commands and queries that make up the replicated state.
+
+The one instance is `registry.state.machine.SCHEMA`. It starts with the core's modules. Built-in
+features add theirs through the hook `registry_state`, before any state is opened. That includes
+disabled features, so all servers of one version have the same schema.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+from types import ModuleType
+from typing import Any, Union
+
+import msgspec
+
+from registry.state.base import Command, Query, Transaction
+
+
+class Schema:
+    """The modules of the state, and the types that they define, sorted by tag."""
+
+    def __init__(self, *modules: ModuleType) -> None:
+        self.modules: tuple[ModuleType, ...] = ()
+        self.commands: tuple[type[Command], ...] = ()
+        self.queries: tuple[type[Query], ...] = ()
+        #: The functions `after_command` of the modules. They run inside `apply`, in this order.
+        self.listeners: tuple[Callable[[Transaction], None], ...] = ()
+        self.add(*modules)
+
+    def add(self, *modules: ModuleType) -> None:
+        """Add the tables, commands and queries of these modules. Known modules are ignored."""
+        new = tuple(module for module in modules if module not in self.modules)
+        if not new:
+            return
+        self.modules += new
+        self.commands = _subclasses(Command, self.modules)
+        self.queries = _subclasses(Query, self.modules)
+        self.listeners += tuple(
+            each.after_command for each in new if hasattr(each, "after_command")
+        )
+        for decoder in ("command_decoder", "query_decoder"):
+            vars(self).pop(decoder, None)
+
+    @cached_property
+    def command_decoder(self) -> msgspec.msgpack.Decoder[Any]:
+        return msgspec.msgpack.Decoder(Union[self.commands])  # noqa: UP007 - built from a tuple
+
+    @cached_property
+    def query_decoder(self) -> msgspec.msgpack.Decoder[Any]:
+        return msgspec.msgpack.Decoder(Union[self.queries])  # noqa: UP007 - built from a tuple
+
+    def has_command(self, tag: str) -> bool:
+        return any(_tag(kind) == tag for kind in self.commands)
+
+
+def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> tuple[type[Any], ...]:
+    found = (
+        kind
+        for module in modules
+        if module.__name__ != base.__module__
+        for kind in vars(module).values()
+        if isinstance(kind, type) and issubclass(kind, base) and kind.__module__ == module.__name__
+    )
+    return tuple(sorted(found, key=_tag))
+
+
+def _tag(kind: type[msgspec.Struct]) -> str:
+    return str(kind.__struct_config__.tag)
