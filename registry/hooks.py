@@ -730,9 +730,40 @@ class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
 class PluginTasks(Protocol):
     """Runs a plugin's tasks on its event loop while the plugin is started."""
 
+    def supervise(self, function: Callable[[], Awaitable[object]], *, name: str) -> Task[None]:
+        """Run `await function()` until it returns, the task is cancelled or the plugin is stopped.
+
+        If it raises, the failure is reported and the function is called again after a pause, which
+        doubles from about a second up to a minute. `/v1/agent/plugins` lists the task.
+        """
+        ...
+
     def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> Task[Any]:
-        """Run `coroutine` until it returns or the plugin is stopped. If it raises, the plugin's
-        failure is reported, and its other tasks continue."""
+        """Run `coroutine` once, until it returns or the plugin is stopped. If it raises, the
+        failure is reported, and the plugin's other tasks continue."""
+        ...
+
+
+class PluginMetrics(Protocol):
+    """Records the metric `plugins.PLUGIN.NAME` among the agent's own. Any thread may call it.
+
+    Names have lower-case letters, digits, `_` and dots. A metric has up to 8 labels, which cannot
+    be called "name", "value", "amount", "self" or "quantile"; their values are cut to 128
+    characters. Each set of labels is a series. Values beyond a plugin's first 256 series are
+    dropped, and counted in `plugin.metrics_dropped`. All methods raise `ValueError` for an invalid
+    name, an infinite value, and a name that was used for another kind of metric.
+    """
+
+    def count(self, name: str, amount: float = 1, /, **labels: str) -> None:
+        """Add an amount, which is not negative, to a counter."""
+        ...
+
+    def gauge(self, name: str, value: float, /, **labels: str) -> None:
+        """Set a gauge. NaN means that its value is unknown."""
+        ...
+
+    def sample(self, name: str, value: float, /, **labels: str) -> None:
+        """Add a value to a summary with quantiles, usually milliseconds."""
         ...
 
 
@@ -784,6 +815,8 @@ class PluginContext(Protocol):
 
     @property
     def tasks(self) -> PluginTasks: ...
+    @property
+    def metrics(self) -> PluginMetrics: ...
     @property
     def logger(self) -> logging.Logger: ...
     @property

@@ -204,7 +204,7 @@ class AgentParts:
         self.expiries = ExpiryWarnings(
             lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
         )
-        facts = agent_facts(lambda: facade.config, node_id, data_dir, resolver)
+        facts = agent_facts(lambda: facade.config, node_id, data_dir, metrics, resolver)
         self.lifecycle = Lifecycle(self._plugins, facts)
         self.reloader = Reloader(
             resources.startup,

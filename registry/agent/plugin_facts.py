@@ -17,6 +17,7 @@ from registry.config.tls import dialling_context
 from registry.config.values import AgentConfig, Tokens
 from registry.plugins.lifecycle import AgentFacts
 from registry.values.discovery import shown_join
+from registry.values.recorder import Recorder
 
 if TYPE_CHECKING:
     from httpx import AsyncClient
@@ -31,6 +32,7 @@ def agent_facts(
     current: Callable[[], AgentConfig],
     node_id: str,
     data_dir: Path | None,
+    recorder: Recorder,
     resolver: RightsSource | None = None,
 ) -> AgentFacts:
     """`current` returns the configuration, which reloads change."""
@@ -45,6 +47,7 @@ def agent_facts(
         config=msgspec.to_builtins(shown),
         make_client=partial(local_client, current),
         data_dir=data_dir,
+        recorder=recorder,
         rights=resolver.rights if resolver else None,
     )
 

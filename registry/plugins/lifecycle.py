@@ -16,8 +16,11 @@ from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
 from registry.plugins.applications import GuardedRoute
 from registry.plugins.collection import Plugins
+from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import PluginRecord
+from registry.plugins.supervisor import Supervisor
 from registry.private_files import make_private_directory, remove_tree
+from registry.values.recorder import Recorder
 
 if TYPE_CHECKING:
     from httpx import AsyncClient
@@ -44,35 +47,9 @@ class AgentFacts(msgspec.Struct, frozen=True):
     make_client: Callable[[], AsyncClient]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
     data_dir: Path | None
+    recorder: Recorder
     #: Returns the rights of a token, on the agent's event loop. None: access control is off.
     rights: Callable[[str], Coroutine[Any, Any, Rights]] | None = None
-
-
-class _Tasks:
-    """The tasks of one plugin. A task that fails is recorded, and the others continue."""
-
-    def __init__(self, record: PluginRecord) -> None:
-        self._record = record
-        self._tasks: set[asyncio.Task[Any]] = set()
-
-    def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> Any:
-        loop = asyncio.get_running_loop()
-        task = loop.create_task(coroutine, name=name or f"plugin-{self._record.name}")
-        self._tasks.add(task)
-        task.add_done_callback(self._ended)
-        return task
-
-    def _ended(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (problem := task.exception()) is not None:
-            self._record.failed(f"task {task.get_name()}", problem)
-
-    async def cancel(self) -> None:
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks, timeout=STOP_LIMIT_S)
 
 
 class _Context:
@@ -83,7 +60,8 @@ class _Context:
         self.node_name, self.node_id = facts.node_name, facts.node_id
         self.datacenter, self.is_server = facts.datacenter, facts.is_server
         self.config = facts.config
-        self.tasks = _Tasks(record)
+        self.tasks = Supervisor(record)
+        self.metrics = BufferedMetrics(record.name, facts.recorder)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")
         self._plugins, self._facts = plugins, facts
         self._agent_loop = asyncio.get_running_loop()
@@ -120,7 +98,7 @@ class _Context:
         return rights
 
     async def close(self) -> None:
-        await self.tasks.cancel()
+        await self.tasks.cancel(STOP_LIMIT_S)
         if self._client is not None:
             await self._client.aclose()
         if self._passing_dir is not None:

@@ -92,6 +92,16 @@ class Breaker:
 
 
 @dataclass(slots=True, eq=False)
+class TaskStatus:
+    """A supervised task, for the report."""
+
+    name: str
+    is_running: bool = True  # False in the pause before a restart
+    failures: int = 0
+    last_error: str = ""
+
+
+@dataclass(slots=True, eq=False)
 class PluginRecord:
     """One plugin, including plugins that could not be loaded."""
 
@@ -106,6 +116,8 @@ class PluginRecord:
     calls: int = 0
     seconds: float = 0.0
     breakers: dict[str, Breaker] = field(default_factory=dict)
+    #: The supervised tasks that have not ended. The plugin's thread changes the list.
+    tasks: list[TaskStatus] = field(default_factory=list)
     on_event: Callable[[HookEvent], None] = field(kw_only=True)
     threads: PluginThreads = field(init=False)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
@@ -137,6 +149,13 @@ class PluginRecord:
             text = "plugin failed plugin=%s hook=%s reason=%s"
             logger.error(text, self.name, hook, reason, exc_info=traceback)
         return PluginError(self.name, hook, reason)
+
+    def task_failed(self, task: TaskStatus, error: BaseException) -> None:
+        """Record the failure of a supervised task, which will be restarted."""
+        hook = f"task {task.name}"
+        task.failures += 1
+        task.last_error = self.failed(hook, error).reason
+        self._count("plugin.task_restarts", hook)
 
     @contextmanager
     def _recorded(self, hook: str, allowed_errors: _ErrorTypes = ()) -> Iterator[None]:
@@ -280,6 +299,15 @@ class PluginRecord:
                 for hook, breaker in self.breakers.items()
                 if not breaker.allows(now)
             },
+            "Tasks": [
+                {
+                    "Name": task.name,
+                    "State": "running" if task.is_running else "restarting",
+                    "Failures": task.failures,
+                    "LastError": task.last_error,
+                }
+                for task in list(self.tasks)
+            ],
         }
 
 

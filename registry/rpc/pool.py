@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from registry.backoff import MAX_S, Backoff
 from registry.errors import NoLeader, RegistryError, Unreachable
-from registry.rpc.backoff import MAX_S, Backoff
 from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello

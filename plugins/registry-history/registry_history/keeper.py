@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
+from functools import partial
 from weakref import WeakKeyDictionary
 
 from registry.hooks import Change, PluginContext
@@ -50,7 +51,7 @@ class Keeper:
             raise
         finally:
             self._opened.set()
-        context.tasks.create_task(self._prune_regularly(self.store), name="prune history")
+        context.tasks.supervise(partial(self._prune_regularly, self.store), name="prune history")
 
     def settings_changed(self, settings: HistorySettings) -> None:
         if self.store is not None:

@@ -7,7 +7,7 @@ import os
 import sqlite3
 import sys
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -36,8 +36,8 @@ class Tasks:
         self._group = group
         self.running: list[asyncio.Task[Any]] = []
 
-    def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> Any:
-        task = self._group.create_task(coroutine, name=name)
+    def supervise(self, function: Callable[[], Coroutine[Any, Any, Any]], *, name: str) -> Any:
+        task = self._group.create_task(function(), name=name)
         self.running.append(task)
         return task
 

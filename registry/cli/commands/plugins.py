@@ -74,9 +74,15 @@ def _describe(plugin: dict[str, Any]) -> None:
         ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in all"],
         *_settings(plugin),
         *(["Hook", late.get(hook, hook)] for hook in plugin["Hooks"]),
+        *(["Task", _task(task)] for task in plugin.get("Tasks", ())),
         *(["Error", str(error)] for error in plugin["Errors"]),
     ]
     print(table(rows))
+
+
+def _task(task: dict[str, Any]) -> str:
+    failures = f", failures: {task['Failures']}, last: {task['LastError']}"
+    return f"{task['Name']}: {task['State']}{failures if task['Failures'] else ''}"
 
 
 def _settings(plugin: dict[str, Any]) -> list[list[str]]:

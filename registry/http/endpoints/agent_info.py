@@ -126,6 +126,15 @@ class ReloadObject(View, frozen=True):
     items: list[ReloadItemObject]
 
 
+class PluginTaskObject(TypedDict):
+    """A supervised task. Its `State` is "running", or "restarting" in the pause after a failure."""
+
+    Name: str
+    State: str
+    Failures: int
+    LastError: str
+
+
 class PluginObject(TypedDict):
     Name: str
     Version: str
@@ -138,6 +147,7 @@ class PluginObject(TypedDict):
     TimeMs: float
     Outstanding: int
     LeftAlone: dict[str, float]
+    Tasks: list[PluginTaskObject]
     Configured: bool
     Settings: dict[str, Any] | None
 

@@ -77,6 +77,17 @@ def test_a_plugin_that_waits_for_settings_is_described(capsys: pytest.CaptureFix
     ]
 
 
+def test_tasks_are_described(capsys: pytest.CaptureFixture[str]) -> None:
+    tasks = [
+        {"Name": "a", "State": "running", "Failures": 0, "LastError": ""},
+        {"Name": "b", "State": "restarting", "Failures": 2, "LastError": "OSError: down"},
+    ]
+    assert described(capsys, Tasks=tasks) == [
+        "Task     a: running",
+        "Task     b: restarting, failures: 2, last: OSError: down",
+    ]
+
+
 def test_an_older_agent_does_not_report_settings(capsys: pytest.CaptureFixture[str]) -> None:
     assert described(capsys) == []
 

@@ -19,6 +19,7 @@ from registry.http.shapes.debug_config import debug_config
 from registry.plugins import Plugins
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
+from registry.values.recorder import NullRecorder
 from support.packages import PLUGINS
 
 
@@ -93,7 +94,7 @@ def test_reports_of_the_configuration_hide_credentials() -> None:
     loaded = load(*(f"-{flag}=provider=cloud then=x api_key=hunter2" for flag in flags))
     shown = debug_config(loaded.config)
     assert shown["RetryJoinLAN"] == ["provider=cloud then=x api_key=hidden"]
-    for_plugins = agent_facts(lambda: loaded.config, "", None).config
+    for_plugins = agent_facts(lambda: loaded.config, "", None, NullRecorder()).config
     assert "hunter2" not in json.dumps([shown, plan_reload(load(), loaded).plain()])
     assert "hunter2" not in repr(for_plugins)
 

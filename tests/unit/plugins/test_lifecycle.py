@@ -15,6 +15,7 @@ import pytest
 from registry.hooks import PluginContext, hookimpl
 from registry.plugins import Plugins, lifecycle
 from registry.plugins.lifecycle import AgentFacts, Lifecycle
+from registry.values.recorder import NullRecorder
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -55,6 +56,7 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         config={"node_name": "node1"},
         make_client=httpx.AsyncClient,
         data_dir=data_dir,
+        recorder=NullRecorder(),
     )
     return Lifecycle(plugins, facts)
 

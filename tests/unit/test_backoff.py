@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from registry.rpc.backoff import Backoff
+from registry.backoff import Backoff
 
 
 class Longest(random.Random):

@@ -1,4 +1,4 @@
-"""The pauses between attempts to reach a peer that is down."""
+"""The pauses between attempts to reach a peer that is down, or to run a task that fails."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MAX_S = 40.0
 
 @dataclass(slots=True)
 class Backoff:
-    """Doubles the pause with each failure in a row, from 10 ms to `max_s`, until `reset`.
+    """Doubles the pause with each failure in a row, from `first_s` to `max_s`, until `reset`.
 
     Each pause is shortened at random by up to half, so that the peers of a server that comes back
     do not all dial at once.
@@ -19,6 +19,7 @@ class Backoff:
 
     rng: random.Random
     max_s: float = MAX_S
+    first_s: float = FIRST_S
     failures: int = 0
     #: The earliest time of the next attempt, on the clock of `now`.
     retry_at: float = 0.0
@@ -26,7 +27,7 @@ class Backoff:
     def failed(self, now: float) -> float:
         """Count a failure. Returns the pause that follows it, in seconds."""
         # The exponent is limited too: a peer may be down for years.
-        longest: float = min(self.max_s, FIRST_S * 2.0 ** min(self.failures, 32))
+        longest: float = min(self.max_s, self.first_s * 2.0 ** min(self.failures, 32))
         self.failures += 1
         pause = longest * self.rng.uniform(0.5, 1.0)
         self.retry_at = now + pause

@@ -1,0 +1,103 @@
+"""The background tasks of a plugin. A supervised task that fails starts again after a pause."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from registry.backoff import Backoff
+from registry.plugins.record import PluginRecord, TaskStatus
+
+#: The pause before a restart doubles with each failure in a row.
+PAUSE_S_FIRST = 1.0
+PAUSE_S_MAX = 60.0
+
+#: A task that has run for so long begins with the first pause again.
+HEALTHY_AFTER_S = 60.0
+
+
+class Supervisor:
+    """The `registry.hooks.PluginTasks` of one plugin.
+
+    Create it on the agent's event loop, and use it on the plugin's.
+    """
+
+    def __init__(self, record: PluginRecord) -> None:
+        self._record = record
+        self._agent_loop = asyncio.get_running_loop()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> Any:
+        loop = asyncio.get_running_loop()
+        task = loop.create_task(coroutine, name=name or f"plugin-{self._record.name}")
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def supervise(self, function: Callable[[], Awaitable[object]], *, name: str) -> Any:
+        if not callable(function):
+            raise TypeError("supervise needs a function, which it can call again: omit the ()")
+        return self.create_task(self._keep_running(function, name), name=name)
+
+    async def cancel(self, limit_s: float) -> None:
+        """Cancel all tasks, and wait at most `limit_s` until they have ended."""
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks, timeout=limit_s)
+
+    async def _keep_running(self, function: Callable[[], Awaitable[object]], name: str) -> None:
+        now = asyncio.get_running_loop().time
+        backoff = Backoff(random.Random(), PAUSE_S_MAX, PAUSE_S_FIRST)
+        status = TaskStatus(name)
+        self._record.tasks.append(status)
+        try:
+            while True:
+                began = now()
+                if (error := await _error_of(function, name)) is None:
+                    return
+                if now() - began >= HEALTHY_AFTER_S:
+                    backoff.reset()
+                status.is_running = False
+                self._on_agent_loop(self._record.task_failed, status, error)
+                await asyncio.sleep(backoff.failed(now()))
+                status.is_running = True
+        finally:
+            self._record.tasks.remove(status)
+
+    def _ended(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._on_agent_loop(self._record.failed, f"task {task.get_name()}", error)
+
+    def _on_agent_loop(self, function: Callable[..., object], *arguments: object) -> None:
+        """A failure is counted in the agent's metrics, which are not thread-safe."""
+        with suppress(RuntimeError):  # the agent has ended
+            self._agent_loop.call_soon_threadsafe(function, *arguments)
+
+
+async def _error_of(function: Callable[[], Awaitable[object]], name: str) -> BaseException | None:
+    """Await the function and return its error. Raises only if this task was cancelled."""
+    # In a task of its own, so that the function can neither fake nor undo our cancellation.
+    attempt = asyncio.get_running_loop().create_task(_attempt(function), name=name)
+    try:
+        await asyncio.wait((attempt,))
+    except asyncio.CancelledError:
+        attempt.cancel()
+        await asyncio.wait((attempt,))
+        raise
+    if attempt.cancelled():
+        return RuntimeError("the task was cancelled by the plugin")
+    return attempt.result()
+
+
+async def _attempt(function: Callable[[], Awaitable[object]]) -> BaseException | None:
+    try:
+        await function()
+    except (Exception, SystemExit) as error:  # `SystemExit` would end the plugin's event loop
+        return error
+    return None
