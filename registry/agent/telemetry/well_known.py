@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
-from registry.state.machine import COMMANDS
+from registry.state.machine import SCHEMA
 
 _AGENT_COUNTERS = "client.rpc client.rpc.exceeded client.rpc.failed dns.stale_queries"
 
@@ -45,5 +45,5 @@ def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
     if config.acl.enabled:
         metrics.declare(("acl.token.cache_hit", "acl.token.cache_miss"), ("acl.ResolveToken",))
     if config.server:
-        timers = [kind.timer for kind in COMMANDS if kind.timer]
+        timers = [kind.timer for kind in SCHEMA.commands if kind.timer]
         metrics.declare(_SERVER_COUNTERS.split(), [*_SERVER_TIMERS.split(), *timers])
