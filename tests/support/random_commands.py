@@ -43,6 +43,7 @@ from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.state.operator import AutopilotSettings, SetAutopilot
+from registry.state.plugin_store import StoreWrite
 from registry.state.prepared import CreateQuery, DeleteQuery, UpdateQuery
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.state.sinks import AdvanceSink
@@ -276,6 +277,14 @@ class RandomCommands:
     def create_authority(self) -> Command:
         return CreateAuthority(authority=AgentAuthority(certificate=self._one("a", "b"), key="k"))
 
+    def write_store(self) -> Command:
+        return StoreWrite(
+            plugin=self._one("p", "q"),
+            key=self._one("a", "ab"),
+            value=self._one(None, b"1", b"2"),
+            index=self._one(None, None, self._old_index()),
+        )
+
     def advance_sink(self) -> Command:
         return AdvanceSink(name="sink", cursor=Cursor(self._index, 0))
 
@@ -342,6 +351,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.set_identity: 1,
     RandomCommands.create_authority: 1,
     RandomCommands.advance_sink: 1,
+    RandomCommands.write_store: 2,
     RandomCommands.give_order: 2,
     RandomCommands.end_orders: 1,
     RandomCommands.tell_sources: 1,

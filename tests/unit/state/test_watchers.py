@@ -61,6 +61,7 @@ from registry.state.mesh.entries import (
 )
 from registry.state.names_below import HasNamesBelow
 from registry.state.operator import GetAutopilot
+from registry.state.plugin_store import StoreGet, StoreList
 from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery
 from registry.state.recent_queries import ChangedAfter, LastChanges
 from registry.state.search import KvSearch
@@ -156,6 +157,8 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     ListConfigEntries: asked(ListConfigEntries, kind=("ingress-gateway", "service-defaults")),
     GatewayServices: asked(GatewayServices, gateway=("gateway", "web")),
     GetAutopilot: asked(GetAutopilot),
+    StoreGet: asked(StoreGet, plugin=("p",), key=("a", "ab")),
+    StoreList: asked(StoreList, plugin=("p",), prefix=("", "ab")),
     GetAuthorityCertificate: asked(GetAuthorityCertificate),
 }
 

@@ -39,6 +39,7 @@ from registry.state.locks import KvLock
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.mesh.entries import SetConfigEntry
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
+from registry.state.plugin_store import StoreWrite
 from registry.state.prepared import CreateQuery, ExecuteQuery, ListQueries
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
@@ -76,6 +77,7 @@ def full() -> Replica:
     replica.apply_all([KvLock(key=b"many/%d" % at, session=many) for at in range(RELEASED_MAX + 1)])
     commands: list[Command] = [
         AdvanceSink(name="sink", cursor=Cursor(1, 1)),
+        StoreWrite(plugin="p", key="a", value=b"1"),
         RaiseLevel(to=1),
         CreateIdentity(),
         SessionDestroy(id=many),
