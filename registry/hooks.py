@@ -392,14 +392,15 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
 class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
     """Validates writes of keys under `prefix` before they are proposed.
 
-    `validate` returns to accept a write, and raises `WriteRefused` to refuse it. It may be async,
-    or block, for 2 seconds at most. In a transaction it is called for each write, and one refusal
-    refuses the whole transaction. `on_failure` decides about writes while the plugin itself fails,
+    `validate` is called once for each request that writes under `prefix`. It receives all KV writes
+    of the request in order: one, or those of a transaction, *including those outside the prefix*.
+    It returns to accept them, and raises `WriteRefused` to refuse them all. It may be async, or
+    block, for 2 seconds at most. `on_failure` decides about writes while the plugin itself fails,
     or is disabled after too many failures: "allow" accepts them, "refuse" refuses them.
     """
 
     name: str
-    validate: Callable[[KvWrite], Any]
+    validate: Callable[[Sequence[KvWrite]], Any]
     prefix: str = ""
     on_failure: Literal["allow", "refuse"] = "allow"
 

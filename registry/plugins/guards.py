@@ -291,7 +291,7 @@ class _Gate:
 def guard_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
     gate = _Gate(record, hook, VALIDATE_LIMIT_S, WriteRefused)
     failure = "" if validator.on_failure == "allow" else "the write could not be validated"
-    validate = without_error_text(validator.validate, lambda write: write.secret)
+    validate = without_error_text(validator.validate, lambda writes: any(w.secret for w in writes))
     return replace(validator, validate=gate.guarded(validate, failure))
 
 

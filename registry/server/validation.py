@@ -57,23 +57,29 @@ async def plugin_refusal(
     validators: Sequence[KvValidator], command: Command, secret_keys: Container[bytes] = ()
 ) -> Refused | None:
     """Return the refusal of a command, or None if all validators accept it."""
-    for given in kv_writes(command):
-        is_secret = given.key.encode("utf-8", "surrogateescape") in secret_keys
-        write = replace(given, secret=True) if is_secret else given
-        for validator in validators:
-            if _concerns(write, validator.prefix):
-                try:
-                    await validator.validate(write)  # async, because its guard wraps it
-                except WriteRefused as refusal:
-                    kind = _KINDS.get(refusal.status, "bad-request")
-                    return Refused(_refusal_text(validator, write, refusal), kind)
+    writes = tuple(
+        replace(each, secret=True)
+        if each.key.encode("utf-8", "surrogateescape") in secret_keys
+        else each
+        for each in kv_writes(command)
+    )
+    for validator in validators:
+        if any(_concerns(write, validator.prefix) for write in writes):
+            try:
+                await validator.validate(writes)  # async, because its guard wraps it
+            except WriteRefused as refusal:
+                kind = _KINDS.get(refusal.status, "bad-request")
+                return Refused(_refusal_text(validator, writes, refusal), kind)
     return None
 
 
-def _refusal_text(validator: KvValidator, write: KvWrite, refusal: WriteRefused) -> str:
+def _refusal_text(validator: KvValidator, writes: Sequence[KvWrite], refusal: WriteRefused) -> str:
     """The validator's own text, unless it could quote a secret."""
-    if write.secret:
-        return f"the validator {validator.name} refuses the secret for key {quote(write.key)}"
+    secret = next((write for write in writes if write.secret), None)
+    if secret is not None and len(writes) == 1:
+        return f"the validator {validator.name} refuses the secret for key {quote(secret.key)}"
+    if secret is not None:
+        return f"the validator {validator.name} refuses this transaction, which has a secret"
     return refusal.text
 
 
@@ -110,8 +116,7 @@ def _write(
 
 
 def _concerns(write: KvWrite, prefix: str) -> bool:
-    """Return whether a validator must see this write. It also sees the deletion of a tree that
-    contains its prefix."""
+    """Return whether a write is under the prefix, or deletes a tree that contains it."""
     if write.verb == DELETE_TREE and prefix.startswith(write.key):
         return True
     return write.key.startswith(prefix)

@@ -132,7 +132,7 @@ def _tagged(definition: dict[str, Any], source: str) -> Mapping[str, Any]:
     return {**definition, "Tags": ["mine"]}
 
 
-def _refuse(write: KvWrite) -> None:
+def _refuse(writes: Sequence[KvWrite]) -> None:
     raise WriteRefused("not this one")
 
 

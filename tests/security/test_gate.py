@@ -41,7 +41,7 @@ validated: list[KvWrite] = []
 class Validating:
     @hookimpl
     def registry_kv_validators(self) -> list[KvValidator]:
-        return [KvValidator(name="all", prefix="validated/", validate=validated.append)]
+        return [KvValidator(name="all", prefix="validated/", validate=validated.extend)]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -60,7 +60,8 @@ class CarelessPlugin:
 
     @hookimpl
     def registry_kv_validators(self) -> list[KvValidator]:
-        def validate(write: KvWrite) -> None:
+        def validate(writes: Sequence[KvWrite]) -> None:
+            write = writes[-1]
             raise (WriteRefused if "refused" in write.key else ValueError)(repr(write.value))
 
         return [KvValidator(name="v", validate=validate, prefix="vault/bad/", on_failure="refuse")]
@@ -274,9 +275,7 @@ class SlowKeys:
 
     @hookimpl
     def registry_kv_validators(self) -> list[KvValidator]:
-        return [
-            KvValidator(name="v", validate=lambda write: write.flags and self.second_write.set())
-        ]
+        return [KvValidator(name="v", validate=lambda ws: ws[0].flags and self.second_write.set())]
 
 
 def test_registry_key_services_and_a_plain_write_at_the_same_time(tmp_path: Path) -> None:

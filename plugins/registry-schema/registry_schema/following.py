@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import httpx
@@ -60,8 +60,8 @@ class WriteValidator:
         self._table = table
         self._loaded.set()
 
-    async def validate(self, write: KvWrite) -> None:
-        """Raise `WriteRefused` if the value is invalid, or the schemas do not load in time."""
+    async def validate(self, writes: Sequence[KvWrite]) -> None:
+        """Raise `WriteRefused` if a value is invalid, or the schemas do not load in time."""
         if self._table is None:
             try:
                 async with asyncio.timeout(LOADING_S):
@@ -69,7 +69,8 @@ class WriteValidator:
             except TimeoutError:
                 raise WriteRefused("the schemas are not loaded yet; try again", 403) from None
         assert self._table is not None
-        self._table.validate(write)
+        for write in writes:
+            self._table.validate(write)
 
     async def _follow(
         self, context: PluginContext, configured: Mapping[str, Schema], keys: str

@@ -234,7 +234,7 @@ class FakeContext:
 
 async def refused(validator: WriteValidator, key: str, value: bytes) -> str:
     try:
-        await validator.validate(write(key, value))
+        await validator.validate([write(key, value)])
     except WriteRefused as problem:
         return problem.text
     return ""

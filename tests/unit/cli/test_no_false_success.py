@@ -8,7 +8,7 @@ import os
 import resource
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -22,8 +22,8 @@ ENTRIES = [{"key": f"k/{number:03}", "value": "MQ=="} for number in range(200)]
 
 
 class NoBadValues:
-    def validate(self, write: KvWrite) -> None:
-        if write.value == b"bad":
+    def validate(self, writes: Sequence[KvWrite]) -> None:
+        if any(write.value == b"bad" for write in writes):
             raise WriteRefused("a bad value")
 
     @hookimpl

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
@@ -41,7 +43,8 @@ class Names:
         name = call.headers.get("x-name")
         return Identity(name, ("writer",) if name == "alice" else ()) if name else None
 
-    async def validate(self, write: KvWrite) -> None:
+    async def validate(self, writes: Sequence[KvWrite]) -> None:
+        (write,) = writes
         identity = write.origin.identity if write.origin else None
         if identity is None or "writer" not in identity.roles:
             raise WriteRefused(f"{identity.name if identity else 'nobody'} may not write", 403)

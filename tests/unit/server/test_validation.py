@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
@@ -59,12 +59,13 @@ class Guardian:
         self.broken = broken
         self._on_failure = on_failure
 
-    def check(self, write: KvWrite) -> None:
-        self.seen.append(write.key)
+    def check(self, writes: Sequence[KvWrite]) -> None:
+        self.seen.append(" ".join(write.key for write in writes))
         if self.broken:
             raise LookupError("no schema")
-        if write.value == b"":
-            raise WriteRefused(f"{write.key} must not be empty", 403)
+        for write in writes:
+            if write.value == b"":
+                raise WriteRefused(f"{write.key} must not be empty", 403)
 
     @hookimpl
     def registry_kv_validators(self) -> list[KvValidator]:
@@ -114,6 +115,25 @@ async def test_a_validator_sees_only_writes_under_its_prefix(
     plugins.add("mine", guardian)
     assert await refusal_of(plugins, command) is None
     assert guardian.seen == seen
+
+
+async def test_a_validator_sees_a_whole_transaction_at_once(plugins: Plugins) -> None:
+    guardian = Guardian()
+    plugins.add("mine", guardian)
+    assert await refusal_of(plugins, Txn(operations=OPERATIONS)) is None
+    mine = KvOperation(verb="set", key=b"app/a", value=b"1")
+    assert await refusal_of(plugins, Txn(operations=(*OPERATIONS, mine))) is None
+    assert guardian.seen == ["a b app/a"]
+
+
+@pytest.mark.parametrize("broken", [False, True])
+async def test_any_secret_of_a_transaction_hides_the_text(plugins: Plugins, broken: bool) -> None:
+    plugins.add("mine", Guardian(on_failure="refuse", broken=broken))
+    command = Txn(operations=(KvOperation(verb="set", key=b"app/a"), *OPERATIONS))
+    refused = await plugin_refusal(plugins.kv_validators(), command, secret_keys={b"a"})
+    assert refused is not None
+    assert refused.reason == "the validator mine refuses this transaction, which has a secret"
+    assert "no schema" not in str(plugins.report())
 
 
 async def test_one_refused_write_refuses_the_transaction(plugins: Plugins) -> None:
