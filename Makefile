@@ -11,11 +11,11 @@ PYTEST_ARGS ?= -n $(JOBS) --dist loadfile --no-loadscope-reorder
 SCALE ?= 1
 
 # What each dependency is there for, in files that take seconds: HTTP, storage, formats, checks.
-LOWEST_TESTS ?= $(addprefix tests/unit/, dns agent/checks/test_probes.py agent/local/test_persistence.py \
+LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.py agent/local/test_persistence.py \
 	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
 	http/test_connections.py \
 	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
-	plugins/test_collection.py server/login/test_jwt.py state/test_regexp.py storage/test_rocks.py)
+	plugins/test_collection.py features/jwt/test_jwt.py state/test_regexp.py storage/test_rocks.py)
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-all test-lowest campaign constraints check lint types layers format clean \

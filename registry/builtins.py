@@ -20,22 +20,23 @@ from registry.hooks import (
     CheckType,
     DefinitionSource,
     KeyService,
-    LoginType,
     StorageEngine,
     WatchHandler,
     hookimpl,
 )
 from registry.plugins import feature_hooks
 from registry.plugins.record import BUILTIN
-from registry.server.login import kubernetes_type as kubernetes
-from registry.server.login.jwt_type import JwtLogin
 from registry.server.secrets.key_file import unwrap, wrap
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
 
 #: The folders of `registry.features`, in the order in which they contribute.
 FEATURES: list[str] = [
-    # one on each line
+    "audit",
+    "dns",
+    "exec",
+    "jwt",
+    "kubernetes",
 ]
 
 
@@ -85,15 +86,6 @@ def registry_watch_handlers() -> list[WatchHandler]:
 @hookimpl
 def registry_key_services() -> list[KeyService]:
     return [KeyService(name="file", wrap=wrap, unwrap=unwrap)]
-
-
-@hookimpl
-def registry_login_types() -> list[LoginType]:
-    jwt = JwtLogin()
-    return [
-        LoginType(name="jwt", value_names=jwt.value_names, verify=jwt.verify),
-        LoginType(name="kubernetes", value_names=kubernetes.value_names, verify=kubernetes.verify),
-    ]
 
 
 def _open_rocks(directory: Path) -> Store:

@@ -44,7 +44,6 @@ from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.protocols import Backend, RightsSource
 from registry.agent.reloading import Reloader
-from registry.agent.remote_exec import RemoteExec
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.reporting import report
@@ -236,8 +235,6 @@ class AgentParts:
             yield self._role.keep_certificate(self.facade, self._certificate_renewed)
         if not config.disable_coordinates:
             yield self._coordinates(config).run()
-        if not config.disable_remote_exec:
-            yield RemoteExec(self.facade).run()
 
     def _coordinates(self, config: AgentConfig) -> CoordinateSync:
         return CoordinateSync(

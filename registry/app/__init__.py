@@ -3,7 +3,7 @@
 The commands that do not send HTTP requests start here.
 
     agent              `registry agent`: reads the configuration, opens the ports and runs
-    front_ends         the HTTP and DNS servers, as the agent receives them
+    front_ends         the HTTP server, as the agent receives it
     validation         `registry validate`
     plugins            loads the plugins with the built-in features, without an agent
     snapshot_records   `registry snapshot inspect` and `decode`

@@ -6,12 +6,11 @@ from functools import partial
 
 from registry.agent.build import FrontEnds
 from registry.agent.process.listening import OpenSockets
-from registry.dns import DnsServer
 from registry.http.server import HttpServer
 from registry.http.shapes.catalog_views import show_record
 from registry.http.shapes.watch_data import render_watch
 
 
 def front_ends(sockets: OpenSockets | None = None) -> FrontEnds:
-    """Return the HTTP and DNS servers. `sockets` are HTTP sockets that listen already."""
-    return FrontEnds((partial(HttpServer, sockets=sockets), DnsServer), render_watch, show_record)
+    """Return the HTTP server. `sockets` listen already."""
+    return FrontEnds((partial(HttpServer, sockets=sockets),), render_watch, show_record)

@@ -348,12 +348,18 @@ def _recursors(config: AgentConfig) -> _Errors:
             yield "recursors", f"recursors: {recursor!r} is not an address with a port"
 
 
-#: Applied in this order.
 def _audit(config: AgentConfig) -> _Errors:
-    if config.audit.enabled:
-        yield from audit_errors(config.audit)
+    if not config.audit.enabled:
+        return
+    if "audit" in config.plugins.disable:
+        yield (
+            "audit.enabled",
+            'audit.enabled conflicts with "audit" in plugins.disable',
+        )
+    yield from audit_errors(config.audit)
 
 
+#: Applied in this order.
 _RULES: tuple[_Rule, ...] = (
     _names,
     _data_dir,

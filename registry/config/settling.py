@@ -18,6 +18,7 @@ from msgspec.structs import asdict, replace
 
 from registry.config.address_templates import Interface, expand, private_ipv4, public_ipv6
 from registry.config.encryption import without_unusable_tls
+from registry.config.features import without_disabled_features
 from registry.config.findings import Finding, Verdict
 from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.mistakes import KeyProblem, Mistakes
@@ -78,6 +79,7 @@ def settle(
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
     config = without_unusable_tls(config, warnings)
+    config = without_disabled_features(config, values, warnings)
     try:
         config = _with_addresses(config, values, host.interfaces, warnings)
     except KeyProblem as problem:

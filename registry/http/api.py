@@ -109,7 +109,7 @@ class ApiRequest(msgspec.Struct, frozen=True):
     send_early: Callable[[ApiResponse], None] | None = None
     #: The path and the query string as the client sent them.
     raw_target: tuple[bytes, bytes] = (b"", b"")
-    #: None if the agent has neither blocked endpoints nor an audit log.
+    #: None if no endpoint is blocked and no interceptor asks for them.
     subjects: Subjects | None = None
     #: The agent of the local datacenter, once `agent` has been replaced by that of another.
     home: AgentFacade | None = None

@@ -12,9 +12,10 @@ import ipaddress
 import logging
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any
+from functools import partial
+from typing import Any, Protocol
 from urllib.parse import unquote
 
 import msgspec
@@ -89,7 +90,8 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     #: The bytes of the request, if it arrived alone in one packet.
     packet: bytes = b""
     send_early: Callable[[ApiResponse], None] | None = None  # see `ApiRequest`
-    subjects: Subjects | None = None  # set by the audit log, which reads them afterwards
+    #: Set by an interceptor that wants to know the subjects. The handler adds them, in order.
+    declared: dict[Subject, None] | None = None
 
     async def read_body(self, limit: int | None) -> bytes:
         """Return the whole body. Raise `HttpError` 413 beyond `limit` bytes."""
@@ -129,16 +131,44 @@ class IncomingRequest(msgspec.Struct, frozen=True):
         raise HttpError(413, text)
 
 
-class RequestPipeline:
-    """The request pipeline of one agent."""
+Answer = Callable[[IncomingRequest], Awaitable[ApiResponse]]
 
-    #: Whether `answer` must see each request, so that none is answered before parsing.
-    sees_each_request = False
+
+class Interceptor(Protocol):
+    """Runs around the whole pipeline. It sees every request, also one that a rule rejects or that
+    the response cache can answer."""
+
+    async def open(self) -> None:
+        """Called before the first request. May raise `ConfigError`."""
+        ...
+
+    async def close(self) -> None:
+        """Called after the last request, and also if the start has failed."""
+        ...
+
+    async def intercept(
+        self, incoming: IncomingRequest, router: Router, call_next: Answer
+    ) -> ApiResponse:
+        """Return the response of `call_next` unchanged, or another one without calling it."""
+        ...
+
+
+class RequestPipeline:
+    """The request pipeline of one agent. The first of the `interceptors` is the outermost."""
 
     def __init__(
-        self, agent: AgentFacade, router: Router, middleware: PluginMiddleware | None = None
+        self,
+        agent: AgentFacade,
+        router: Router,
+        middleware: PluginMiddleware | None = None,
+        interceptors: Sequence[Interceptor] = (),
     ) -> None:
         self.agent = agent
+        self._interceptors = interceptors
+        #: Returns the finished response. Errors of handlers become responses, too.
+        self.answer: Answer = self._apply_rules
+        for interceptor in reversed(interceptors):
+            self.answer = partial(self._intercept, interceptor, self.answer)
         self._kept: KeptAnswers | None = None
         self.cache = AnswerCache()
         self._shared = SingleFlight()
@@ -196,10 +226,14 @@ class RequestPipeline:
             self._kept.set_gauges(metrics)
 
     async def open(self) -> None:
-        """Called before the first request. A subclass opens its files, or raises `ConfigError`."""
+        """Call this before the first request. Raises `ConfigError`."""
+        for interceptor in self._interceptors:
+            await interceptor.open()
 
     async def close(self) -> None:
-        """Called after the last request."""
+        """Call this after the last request."""
+        for interceptor in reversed(self._interceptors):
+            await interceptor.close()
 
     def repeat(self, packet: bytes, round_began_s: float = 0.0) -> Repetition:
         """Like `KeptAnswers.repeat`. None means that the request needs `answer`."""
@@ -207,8 +241,13 @@ class RequestPipeline:
             return None
         return self._kept.repeat(packet, round_began_s)
 
-    async def answer(self, incoming: IncomingRequest) -> ApiResponse:
-        """Return the finished response. Errors of handlers become responses, too."""
+    async def _intercept(
+        self, interceptor: Interceptor, call_next: Answer, incoming: IncomingRequest
+    ) -> ApiResponse:
+        response = await interceptor.intercept(incoming, self.router, call_next)
+        return response if response.head else self._with_head(response)
+
+    async def _apply_rules(self, incoming: IncomingRequest) -> ApiResponse:
         path = decode_path(incoming.raw_path)
         if not path.startswith("/"):  # the target of CONNECT, or `*`
             response = text_response("Not Found", 404)
@@ -285,12 +324,13 @@ class RequestPipeline:
             agent = agent.acting_as(sent_token(query, incoming.headers) or agent.tokens.default)
         hosts, headers = self._allowed_hosts, incoming.headers
         is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
-        is_seen = is_foreign or self._middleware is not None or self.sees_each_request
+        is_seen = is_foreign or self._middleware is not None or bool(self._interceptors)
+        has_subjects = self._blocked or incoming.declared is not None
         request = ApiRequest(
             agent=agent,
             method=incoming.method,
             path=path,
-            subjects=incoming.subjects or (Subjects(self._blocked) if self._blocked else None),
+            subjects=Subjects(self._blocked, incoming.declared) if has_subjects else None,
             raw_target=(incoming.raw_path, incoming.query),
             argument=match.argument,
             query=query,

@@ -28,7 +28,6 @@ from registry.agent.process.listening import ListenAddress, OpenSockets, open_so
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import application_routes, build_routes, create_application
-from registry.http.audit.pipeline import AuditedPipeline
 from registry.http.deadlines import Deadlines
 from registry.http.memory import ClientMemory
 from registry.http.pipeline import RequestPipeline
@@ -259,9 +258,10 @@ def _close_expired(connections: list[Any]) -> None:
 
 
 def _create_pipeline(agent: AgentFacade) -> RequestPipeline:
-    if not agent.config.audit.enabled:
-        return RequestPipeline(agent, *build_routes(agent))
-    return AuditedPipeline(agent, *build_routes(agent))
+    interceptors = []
+    if agent.plugins is not None:
+        interceptors = agent.plugins.from_features("registry_http_interceptors", agent=agent)
+    return RequestPipeline(agent, *build_routes(agent), interceptors)
 
 
 def _head_limit(max_header_bytes: int) -> limits.Limit:

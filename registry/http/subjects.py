@@ -68,14 +68,14 @@ def of_object(kind: str, name: str) -> list[Subject]:
 class Subjects:
     """The subjects that one request has declared, and the prefixes of `block_endpoints`."""
 
-    def __init__(self, blocked: Iterable[str] = ()) -> None:
+    def __init__(self, blocked: Iterable[str], declared: dict[Subject, None] | None = None) -> None:
         self._blocked = tuple(map(_comparable, blocked))
-        self.declared: dict[Subject, None] = {}
+        self._declared = {} if declared is None else declared
 
     def declare(self, subjects: Iterable[Subject]) -> None:
         """Record subjects before they are read or changed. Raise `HttpError` 403 if blocked."""
         given = dict.fromkeys(subjects)
-        self.declared.update(given)
+        self._declared.update(given)
         self.validate(given)
 
     def validate(self, subjects: Iterable[Subject]) -> None:

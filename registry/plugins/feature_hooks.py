@@ -41,3 +41,12 @@ def registry_agent_tasks(agent: Any) -> Iterable[Coroutine[None, None, None]]:
     Called once, after the front ends have started.
     """
     raise NotImplementedError
+
+
+@hookspec
+def registry_http_interceptors(agent: Any) -> Iterable[Any]:
+    """Return objects that run around every HTTP request (`registry.http.pipeline.Interceptor`).
+
+    Called once, when the HTTP server of the agent, an `AgentFacade`, is created.
+    """
+    raise NotImplementedError

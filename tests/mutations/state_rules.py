@@ -1,7 +1,7 @@
 """Rules of the replicated state, of reads, and of the leader's duties."""
 
 from mutations.rule import Rule, Seed
-from registry.dns.records import is_critical
+from registry.features.dns.records import is_critical
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
 from registry.server.reading.reads import Reads, is_fresh_enough

@@ -22,8 +22,9 @@ from dns.rdatatype import RdataType
 
 from registry.agent.prepared_queries import QueryResult
 from registry.config.values import AgentConfig, DnsConfig
-from registry.dns.records import AnswerRecord, Record
-from registry.dns.resolver import (
+from registry.errors import NoPath
+from registry.features.dns.records import AnswerRecord, Record
+from registry.features.dns.resolver import (
     Choose,
     Question,
     Read,
@@ -33,8 +34,7 @@ from registry.dns.resolver import (
     Step,
     resolve,
 )
-from registry.dns.rules import Rules
-from registry.errors import NoPath
+from registry.features.dns.rules import Rules
 from registry.state.base import ReadResult
 from registry.state.catalog.health import InstanceHealth
 from support.state import Replica

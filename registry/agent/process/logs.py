@@ -39,7 +39,6 @@ _LEVEL_NAMES = {"WARNING": "WARN", "CRITICAL": "ERROR"}
 MODULES = {
     "registry.agent": "agent",
     "registry.http": "agent.http",
-    "registry.dns": "agent.dns",
     "registry.raft": "agent.server.raft",
     "registry.state": "agent.fsm",
     "registry.server": "agent.server",

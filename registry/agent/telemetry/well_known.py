@@ -9,7 +9,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
 from registry.state.machine import SCHEMA
 
-_AGENT_COUNTERS = "client.rpc client.rpc.exceeded client.rpc.failed dns.stale_queries"
+_AGENT_COUNTERS = "client.rpc client.rpc.exceeded client.rpc.failed"
 
 _POOL_COUNTERS = """
     serf.member.join serf.member.left serf.member.failed serf.member.update serf.member.flap
@@ -38,7 +38,6 @@ def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:
         lambda metrics: metrics.gauge("version", 1, version=config.reported_version, pre_release="")
     )
     metrics.declare(_AGENT_COUNTERS.split())
-    metrics.declare((), ("dns.domain_query", "dns.ptr_query"), node=config.node_name)
     has_wan = config.server and config.ports.serf_wan > 0
     for network in ("lan", "wan") if has_wan else ("lan",):
         metrics.declare(_POOL_COUNTERS.split(), _POOL_TIMERS.split(), network=network)

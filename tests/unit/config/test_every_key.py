@@ -34,7 +34,7 @@ from registry.config.loading import LoadedConfig, load_flags
 from registry.config.merging import merged
 from registry.config.settling import HostFacts
 from registry.config.web_ui import serves_ui
-from registry.dns.rules import Rules
+from registry.features.dns.rules import Rules
 from support.authorities import FileAuthority
 from support.secure_agents import config_of
 
@@ -233,7 +233,7 @@ SHOWN_BY = {
     "unit/agent/process/test_logs.py::test_invalid_log_settings_are_named": (
         "enable_syslog syslog_facility"
     ),
-    "unit/dns/test_server.py::test_how_old_an_answer_may_be": (
+    "unit/features/dns/test_server.py::test_how_old_an_answer_may_be": (
         "dns_config.allow_stale dns_config.max_stale"
     ),
     "unit/http/test_connections.py::test_a_client_over_its_connection_limit_gets_429": (
@@ -267,10 +267,10 @@ SHOWN_BY = {
     "unit/http/test_params.py::test_discovery_may_be_stale_by_configuration": (
         "discovery_max_stale"
     ),
-    "unit/http/audit/test_audit_log.py::test_a_write_is_logged_with_accessor_address_and_reason": (
+    "unit/features/audit/test_audit_log.py::test_a_write_is_logged_with_its_origin": (
         "audit.enabled audit.sink"
     ),
-    "unit/http/audit/test_audit_log.py::test_filters_exclude_lines": "audit.filter",
+    "unit/features/audit/test_audit_log.py::test_filters_exclude_lines": "audit.filter",
     "unit/http/acl/test_observe.py::test_observe_mode_allows_logs_and_counts": "acl.mode",
     "unit/http/acl/test_observe.py::test_recording_alone_opens_nothing": "acl.record_usage",
     "unit/http/test_rules.py::test_blocked_endpoints": "http_config.block_endpoints",

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.features.dns.names_below import HasNamesBelow
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state import kv
@@ -59,7 +60,6 @@ from registry.state.mesh.entries import (
     IngressHealth,
     ListConfigEntries,
 )
-from registry.state.names_below import HasNamesBelow
 from registry.state.operator import GetAutopilot
 from registry.state.plugin_store import StoreGet, StoreList
 from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery

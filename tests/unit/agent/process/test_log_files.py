@@ -16,7 +16,7 @@ import pytest
 
 from registry.agent.process import logs
 from registry.config.values import AuditSink
-from registry.http.audit.files import AuditFile
+from registry.features.audit.files import AuditFile
 
 DAY_S = 86400
 

@@ -1,0 +1,35 @@
+"""What becomes of the settings of a feature that `plugins.disable` turns off."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.config.findings import Finding, Verdict
+from registry.config.values import AgentConfig
+
+
+def without_disabled_features(
+    config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
+) -> AgentConfig:
+    """Close the port of a disabled feature, and warn of each `given` key that asks for one.
+
+    Where security depends on the feature, a rule refuses the configuration instead.
+    """
+    asking = {
+        "dns": {
+            "ports.dns": given.get("ports", {}).get("dns", 0) > 0,
+            "addresses.dns": config.addresses.dns,
+            "recursors": config.recursors,
+        },
+        "exec": {"disable_remote_exec": not config.disable_remote_exec},
+    }
+    for feature, keys in asking.items():
+        if feature in config.plugins.disable:
+            reason = f'plugins.disable has "{feature}"'
+            warnings += [Finding(Verdict.NO_EFFECT, key, reason) for key in keys if keys[key]]
+    if "dns" in config.plugins.disable:
+        return replace(config, ports=replace(config.ports, dns=-1))
+    return config

@@ -1,0 +1,162 @@
+"""Intercepts HTTP requests: writes one line before a request, and one after."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import uuid
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.agent.facade import AgentFacade
+from registry.config.values import AUDIT_STAGES
+from registry.errors import ConfigError, RegistryError, TokenNotFound, TooLarge
+from registry.features.audit.entries import (
+    cleaned,
+    event_line,
+    shown_endpoint,
+    shown_parameters,
+    shown_subjects,
+)
+from registry.features.audit.files import AuditFile
+from registry.features.audit.writer import AuditWriter
+from registry.http.api import ApiResponse, decode_path, text_response
+from registry.http.errors import DENIED_HEADER
+from registry.http.pipeline import Answer, IncomingRequest, sent_token
+from registry.http.query_string import NO_PARAMETERS, Parameters, parse_query
+from registry.http.routing import Match, Router, clean_path
+from registry.http.subjects import Subject
+from registry.membership.addresses import format_address
+
+START, COMPLETE = AUDIT_STAGES
+
+NOT_LOGGED: Final = "The audit log cannot be written, so the request was not executed"
+
+#: How long a line waits for the accessor of a token. Without a leader, requests such as
+#: `/v1/status/leader` must still get an answer.
+ACCESSOR_TIMEOUT_S: Final = 0.5
+
+_UNRESOLVED: Final = {"accessor_id": "", "error": "the token could not be resolved"}
+
+
+class AuditLog:
+    """An `Interceptor` that logs every request that no filter excludes, also rejected ones."""
+
+    def __init__(self, agent: AgentFacade) -> None:
+        self._agent = agent
+        self._sinks: tuple[AuditWriter, ...] = ()
+
+    async def open(self) -> None:
+        for name, sink in self._agent.config.audit.sink.items():
+            try:
+                file = await asyncio.to_thread(AuditFile, sink)
+            except OSError as problem:
+                reason = f"cannot write {sink.path}: {problem.strerror}"
+                raise ConfigError(reason, field=f"audit.sink[{name}].path") from problem
+            self._sinks += (AuditWriter(sink.name or name, sink, file, self._agent.metrics),)
+
+    async def close(self) -> None:
+        sinks, self._sinks = self._sinks, ()
+        for sink in sinks:
+            await sink.close()
+
+    async def intercept(
+        self, incoming: IncomingRequest, router: Router, call_next: Answer
+    ) -> ApiResponse:
+        path = decode_path(incoming.raw_path)
+        if (match := incoming.match) is None:
+            path = clean_path(path)  # of the redirect
+            match = router.find(path)
+        if not (stages := self._stages(incoming.method, path)):
+            return await call_next(incoming)
+        try:
+            query = parse_query(incoming.query)
+        except (ValueError, TooLarge):
+            query = NO_PARAMETERS  # the request fails, too
+        token = sent_token(query, incoming.headers)
+        # Resolved first, because the request may delete its own token.
+        auth = await self._auth(token)
+        request = self._request(incoming, path, match, query)
+        event = {"id": str(uuid.uuid4()), "auth": auth, "request": request}
+
+        def line(stage: str, **more: Any) -> bytes:
+            # If any text counted as a token, a client could hide the key that it writes.
+            hidden = token if auth["accessor_id"] else ""
+            return event_line("HTTPEvent", cleaned(event | more | {"stage": stage}, hidden))
+
+        declared: dict[Subject, None] = {}
+        outcome: dict[str, Any] = {"status": "", "error": "cancelled; the outcome is unknown"}
+        try:
+            if START in stages and not await self._deliver(line(START)):
+                response = text_response(NOT_LOGGED, 503)
+            else:
+                response = await call_next(replace(incoming, declared=declared))
+            outcome = _outcome(response)
+            if auth is _UNRESOLVED:
+                auth = event["auth"] = await self._auth(token)
+            return response
+        finally:
+            if COMPLETE in stages:
+                if declared:
+                    request["subjects"] = shown_subjects(declared)
+                last = line(COMPLETE, response=outcome)
+                for sink in self._sinks:
+                    sink.add(last)
+
+    async def _deliver(self, line: bytes) -> bool:
+        delivered = [await sink.deliver(line) for sink in self._sinks]
+        return all(delivered)
+
+    def _stages(self, method: str, path: str) -> Sequence[str]:
+        """Return the stages of this request that no filter excludes."""
+        stages: Sequence[str] = AUDIT_STAGES
+        for each in self._agent.config.audit.filter.values():
+            if _matches(method, each.operations) and _matches(path, each.endpoints):
+                stages = [stage for stage in stages if not _matches(stage, each.stages)]
+        return stages
+
+    async def _auth(self, token: str) -> dict[str, str]:
+        if not self._agent.config.acl.enabled:
+            return {"accessor_id": ""}
+        try:
+            async with asyncio.timeout(ACCESSOR_TIMEOUT_S):
+                rights = await self._agent.acting_as(token or self._agent.tokens.default).rights()
+        except TokenNotFound:
+            return {"accessor_id": "", "error": "unknown token"}
+        except (RegistryError, TimeoutError):
+            return _UNRESOLVED
+        if rights.accessor:
+            return {"accessor_id": rights.accessor}
+        # Only the agent master token has rules but no accessor. A down policy has neither.
+        return {"accessor_id": "agent-master"} if rights.rules else _UNRESOLVED
+
+    def _request(
+        self, incoming: IncomingRequest, path: str, match: Match | None, query: Parameters
+    ) -> dict[str, Any]:
+        request: dict[str, Any] = {
+            "operation": incoming.method,
+            "endpoint": shown_endpoint(path, match),
+            "remote_addr": format_address(incoming.client) if incoming.client[0] else "",
+            "user_agent": incoming.headers.get("user-agent"),
+            "host": incoming.headers.get("host"),
+        }
+        if match is not None and query is not NO_PARAMETERS:
+            request["query_params"] = dict(shown_parameters(query, incoming.method, match))
+        if reason := query.get("reason"):
+            request["reason"] = reason
+        return request
+
+
+def _matches(text: str, patterns: Sequence[str]) -> bool:
+    return any(fnmatchcase(text, pattern) for pattern in patterns)
+
+
+def _outcome(response: ApiResponse) -> dict[str, Any]:
+    """Return the status, and the reason for a denial. Other errors may quote the body."""
+    outcome: dict[str, Any] = {"status": str(response.status)}
+    if response.status >= 400 and (denied := dict(response.headers).get(DENIED_HEADER)):
+        outcome["denied"] = json.loads(denied)
+    return outcome

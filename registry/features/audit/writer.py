@@ -1,0 +1,124 @@
+"""Passes audit lines from the event loop to a thread that writes them, and reports lost lines."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from queue import SimpleQueue
+from typing import Final
+
+from registry.agent.telemetry.metrics import Metrics
+from registry.config.values import AuditSink
+from registry.features.audit.entries import gap_line
+from registry.features.audit.files import AuditFile
+
+logger = logging.getLogger("registry.agent.audit")
+
+#: Size of one write.
+BATCH_BYTES_MAX: Final = 256 << 10
+#: While this many bytes wait for a slow disk, further lines are lost.
+QUEUE_BYTES_MAX: Final = 16 << 20
+#: How long an enforced request, or the end of the agent, waits for the disk.
+DISK_TIMEOUT_S: Final = 5.0
+
+
+@dataclass(slots=True)
+class _Batch:
+    lines: bytearray = field(default_factory=bytearray)
+    done: asyncio.Event = field(default_factory=asyncio.Event)
+    is_written: bool = False
+
+    async def wait(self) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DISK_TIMEOUT_S):
+                await self.done.wait()
+        return self.is_written
+
+
+class AuditWriter:
+    """Writes the lines of one sink, in order. While one batch is written, the next one gathers.
+
+    Only `_write_batches` runs in the thread. It is a daemon, so that a disk that hangs cannot keep
+    the process alive.
+    """
+
+    def __init__(self, name: str, sink: AuditSink, file: AuditFile, metrics: Metrics) -> None:
+        self._name, self._sink, self._file, self._metrics = name, sink, file, metrics
+        self._batch_bytes_max = min(BATCH_BYTES_MAX, sink.rotate_bytes or BATCH_BYTES_MAX)
+        self._loop = asyncio.get_running_loop()
+        self._batches: deque[_Batch] = deque()  # the thread has the first one
+        self._queued_bytes = 0
+        self._lost = 0  # lost lines that the file does not mention yet
+        self._to_thread: SimpleQueue[tuple[bytes, int] | None] = SimpleQueue()
+        threading.Thread(target=self._write_batches, name=f"audit-{name}", daemon=True).start()
+
+    async def deliver(self, line: bytes) -> bool:
+        """Add a line. Returns False if the sink is enforced and the line is not on the disk."""
+        batch = self.add(line)
+        if self._sink.delivery_guarantee != "enforced":
+            return True
+        return batch is not None and await batch.wait()
+
+    def add(self, line: bytes) -> _Batch | None:
+        """Add a line without waiting. Returns None if the queue is full."""
+        if self._queued_bytes >= QUEUE_BYTES_MAX:
+            self._lose(1, "the disk is too slow")
+            return None
+        batches = self._batches
+        if len(batches) < 2 or len(batches[-1].lines) + len(line) > self._batch_bytes_max:
+            batches.append(_Batch())
+        batches[-1].lines += line
+        self._queued_bytes += len(line)
+        if len(batches) == 1:
+            self._send_first()
+        return batches[-1]
+
+    async def close(self) -> None:
+        """Wait for the last lines, and end the thread."""
+        if self._batches and not await self._batches[-1].wait():
+            logger.error("the last lines of the audit log are lost: sink=%s", self._name)
+        self._to_thread.put(None)
+
+    def _send_first(self) -> None:
+        gap = gap_line(self._lost) if self._lost else b""
+        self._to_thread.put((gap + self._batches[0].lines, self._lost))
+
+    def _write_batches(self) -> None:
+        while (work := self._to_thread.get()) is not None:
+            lines, mentioned = work
+            error = None
+            try:
+                self._file.append(lines)
+            except OSError as problem:
+                error = problem.strerror or str(problem)
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._finish_first, mentioned, error)
+        self._file.close()
+
+    def _finish_first(self, mentioned: int, error: str | None) -> None:
+        batch = self._batches.popleft()
+        self._queued_bytes -= len(batch.lines)
+        batch.is_written = error is None
+        batch.done.set()
+        if error is not None:
+            self._lose(batch.lines.count(b"\n"), error)
+        elif mentioned:
+            self._lost -= mentioned
+            logger.warning("the audit log is written again: sink=%s lost=%d", self._name, mentioned)
+        if self._batches:
+            self._send_first()
+
+    def _lose(self, count: int, error: str) -> None:
+        if not self._lost:
+            logger.error(
+                'cannot write the audit log: sink=%s path=%s error="%s"',
+                self._name,
+                self._sink.path,
+                error,
+            )
+        self._lost += count
+        self._metrics.count("audit.lost", count, sink=self._name)

@@ -1,0 +1,18 @@
+"""DNS interface: answers DNS questions from the catalog.
+
+The core, `resolver`, is a generator without sockets, clock or event loop. It yields the steps that
+it needs (a read of the state, a query to a recursor, a call of plugin filters), receives their
+results, and returns the reply. The other modules:
+
+    rules        the DNS configuration, prepared for lookups           (pure)
+    names        parses the name in a question                         (pure)
+    records      makes records from nodes and service instances        (pure)
+    messages     decodes questions; encodes replies and truncates them (pure)
+    names_below  the query behind negative answers
+    recursors    forwards other names to upstream DNS servers
+    answering    runs the core's steps: reads, recursors, plugins, metrics
+    server       UDP and TCP listeners
+    plugin       adds the server to an agent, as a front end
+
+Name forms, records and limits are those of Consul 1.8.
+"""

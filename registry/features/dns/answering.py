@@ -1,0 +1,237 @@
+"""Runs the steps of the resolver: reads of the state, recursors and plugin filters.
+
+Each read must finish within `LIMIT_S`, because clients time out after about that long. An error in
+one question does not affect others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+import dns.flags
+from dns.rcode import Rcode
+from dns.rdataclass import RdataClass
+from dns.rdatatype import RdataType
+
+from registry.agent import prepared_queries
+from registry.agent.facade import AgentFacade
+from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
+from registry.features.dns import messages, recursors
+from registry.features.dns.messages import DnsRequest, encode_error
+from registry.features.dns.resolver import (
+    Choose,
+    Read,
+    Recurse,
+    Reply,
+    Step,
+    Steps,
+    resolve,
+    resolve_unknown,
+)
+from registry.features.dns.rules import Rules
+from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
+from registry.log_limiter import LogLimiter
+from registry.membership.addresses import format_address
+from registry.shares import Budget, current_caller
+from registry.state.base import ReadOptions
+from registry.state.catalog.health import InstanceHealth
+from registry.values.durations import MILLISECOND, format_duration
+
+logger = logging.getLogger("registry.agent.dns")
+
+T = TypeVar("T")
+
+#: Most questions that wait for recursors, so that slow ones leave room for all other questions.
+RECURSING_MAX = 1024
+
+#: Time limit of each read. Clients time out after about as long.
+LIMIT_S = 5.0
+
+#: Answers older than this are counted in the metric `dns.stale_queries`.
+STALE_MS = 5000
+
+
+class Answerer:
+    """Answers DNS packets from the state that one agent can read."""
+
+    def __init__(self, agent: AgentFacade) -> None:
+        """Raise `ConfigError` if a configured domain name is invalid."""
+        self._chance = random.Random()
+        self._log_limiter = LogLimiter(period_s=1.0)
+        self._recursing = Budget(RECURSING_MAX, "questions to recursors")
+        agent.metrics.declare(["dns.stale_queries"])
+        agent.metrics.declare((), ["dns.domain_query", "dns.ptr_query"], node=agent.node_name)
+        self.configure(agent)
+
+    def configure(self, agent: AgentFacade) -> None:
+        """Use the agent's current configuration and plugins. Raise `ConfigError`."""
+        filters = agent.plugins.dns_filters() if agent.plugins is not None else []
+        try:
+            rules = Rules.from_config(agent.config, filtering=bool(filters))
+        except ValueError as problem:
+            raise ConfigError(str(problem), field="domain") from problem
+        # `use_cache` has no effect: every read returns data at least as fresh as a cache.
+        given = agent.config.dns_config
+        self.agent, self.rules = agent, rules
+        self._filters: Sequence[DnsFilter] = filters
+        self._options = ReadOptions(
+            mode="stale" if given.allow_stale else "default",
+            max_stale_ms=given.max_stale_ns // MILLISECOND if given.allow_stale else None,
+        )
+        labels = {"node": agent.node_name}
+        self._domain_timer = agent.metrics.timer("dns.domain_query", **labels)
+        self._ptr_timer = agent.metrics.timer("dns.ptr_query", **labels)
+
+    async def answer(
+        self, packet: bytes, client: tuple[str, int], *, over_tcp: bool
+    ) -> bytes | None:
+        """Return the response, or None to drop the question. Raises only `CancelledError`."""
+        started = time.perf_counter_ns()
+        try:
+            request = messages.read_question(packet, client[0], over_tcp=over_tcp)
+        except messages.Unanswerable:
+            return None
+        except messages.Malformed as problem:
+            return problem.answer
+        rules = self.rules
+        try:
+            answer = await self._resolve(request, rules)
+        except (RegistryError, TimeoutError) as problem:
+            self._log_failure(request, str(problem) or "no answer in time")
+            answer = encode_error(request, Rcode.SERVFAIL, rules)
+        except Exception:
+            logger.exception("question failed: name=%s", request.question.name.to_text())
+            answer = encode_error(request, Rcode.SERVFAIL, rules)
+        took_ns = time.perf_counter_ns() - started
+        is_ptr = request.question.rdtype == RdataType.PTR
+        (self._ptr_timer if is_ptr else self._domain_timer).add(took_ns / MILLISECOND)
+        if logger.isEnabledFor(logging.DEBUG):
+            _log(request, client, took_ns)
+        return answer
+
+    def _log_failure(self, request: DnsRequest, reason: str) -> None:
+        """Log at ERROR at most once a second: without a leader, every question may fail."""
+        level = logging.ERROR if self._log_limiter.admits() else logging.DEBUG
+        logger.log(level, 'rpc error: name=%s error="%s"', request.question.name.to_text(), reason)
+
+    async def _resolve(self, request: DnsRequest, rules: Rules) -> bytes:
+        if request.message.edns > 0:
+            return encode_error(request, Rcode.BADVERS, rules)
+        if request.rdclass not in (RdataClass.IN, RdataClass.ANY):
+            return encode_error(request, Rcode.REFUSED, rules)
+        question = replace(request.question, records_max=messages.records_max(request, rules))
+        steps = resolve(question, rules, self._chance, int(time.time()))
+        reply = await self._run_steps(steps, rules)
+        if reply is not None:
+            return messages.encode_reply(request, reply, rules)
+        # `LIMIT_S` does not apply here: each recursor has its own time limit.
+        forwarded = await self._recurse(
+            partial(recursors.forward, request.message, rules, over_tcp=request.over_tcp)
+        )
+        is_denied = forwarded and forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
+        if is_denied or not rules.recursors:
+            steps = resolve_unknown(question, rules, int(time.time()))
+            if (reply := await self._run_steps(steps, rules)) is not None:
+                return messages.encode_reply(request, reply, rules)
+        if forwarded is None:
+            return encode_error(request, Rcode.SERVFAIL, rules)
+        if is_denied and any(domain.is_subdomain(question.name) for domain in rules.domains):
+            forwarded.set_rcode(Rcode.NOERROR)  # our domain is below this name
+        forwarded.flags |= dns.flags.RA
+        return forwarded.to_wire(want_shuffle=False)
+
+    async def _recurse(self, ask: Callable[[], Awaitable[T]]) -> T:
+        return await self._recursing.run(current_caller.get(), 1, ask)
+
+    async def _run_steps(self, steps: Steps[Reply | None], rules: Rules) -> Reply | None:
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    result = await self._perform(step, rules)
+                except NoPath as problem:
+                    if getattr(step, "datacenter", "") == self.agent.config.primary_datacenter:
+                        raise Unavailable(
+                            "no server of the primary datacenter is known"
+                        ) from problem
+                    step = steps.throw(problem)
+                else:
+                    step = steps.send(result)
+        except StopIteration as end:
+            reply: Reply | None = end.value
+            return reply
+        finally:
+            steps.close()
+
+    async def _perform(self, step: Step, rules: Rules) -> Any:
+        if isinstance(step, Recurse):
+            return await self._recurse(
+                partial(recursors.resolve_alias, step.name, step.rdtype, rules)
+            )
+        if isinstance(step, Choose):
+            return await self._apply_filters(step)
+        is_local = step.datacenter in ("", rules.datacenter)
+        here = self.agent.acting_as(self.agent.tokens.dns)
+        agent = here if is_local else here.elsewhere(step.datacenter)
+        if agent is None:
+            raise NoPath
+        async with asyncio.timeout(LIMIT_S):
+            if isinstance(step, Read):
+                meta = await agent.read(step.query, self._options)
+                result = meta.value
+            else:
+                result = await prepared_queries.execute(agent, step.query, self._options)
+                meta = result.meta
+        if meta.mode == "stale" and meta.last_contact_ms > STALE_MS:
+            self.agent.metrics.count("dns.stale_queries")
+        return result
+
+    async def _apply_filters(self, step: Choose) -> list[InstanceHealth]:
+        """Return the instances that all plugin filters keep. Filters run one after another."""
+        original = step.question
+        question = DnsQuestion(
+            name=original.name.to_text(),
+            type=RdataType.to_text(RdataType.make(original.rdtype)),
+            client=original.client,
+            subnet=original.subnet,
+        )
+        given = {}
+        answers = []
+        for instance, place in zip(step.instances, step.places, strict=True):
+            service, node = instance.service, instance.node
+            answer = DnsAnswer(
+                node=service.node,
+                service=service.name,
+                service_id=service.id,
+                datacenter=step.datacenter,
+                address=place.address,
+                port=place.port,
+                tags=tuple(service.tags or ()),
+                meta=dict(service.meta or {}),
+                node_meta=dict(node.meta or {}),
+            )
+            given[(service.node, service.id)] = instance
+            answers.append(answer)
+        for each in self._filters:
+            answers = await each.filter(question, answers)  # the guard made `filter` async
+        return [given[(each.node, each.service_id)] for each in answers]
+
+
+def _log(request: DnsRequest, client: tuple[str, int], took_ns: int) -> None:
+    logger.debug(
+        "request served from client: name=%s type=%s class=%s latency=%s client=%s "
+        "client_network=%s",
+        request.question.name.to_text(),
+        RdataType.to_text(RdataType.make(request.question.rdtype)),
+        RdataClass.to_text(RdataClass.make(request.rdclass)),
+        format_duration(took_ns),
+        format_address(client),
+        "tcp" if request.over_tcp else "udp",
+    )

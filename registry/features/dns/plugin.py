@@ -1,0 +1,24 @@
+"""Adds the DNS server, and the query that only it needs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from registry.hooks import FrontEnd, hookimpl
+
+if TYPE_CHECKING:
+    from registry.state.schema import Schema
+
+
+@hookimpl
+def registry_state(schema: Schema) -> None:
+    from registry.features.dns import names_below
+
+    schema.add(names_below)
+
+
+@hookimpl
+def registry_front_ends() -> list[FrontEnd]:
+    from registry.features.dns.server import DnsServer
+
+    return [FrontEnd(name="dns", create=DnsServer)]

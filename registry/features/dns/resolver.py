@@ -1,0 +1,464 @@
+"""The core: takes a question, yields the steps it needs, and returns a reply.
+
+`resolve` is a generator. The caller performs each step and sends the result back:
+
+- `Read`: the value of a query on the state
+- `RunPreparedQuery`: the result of a prepared query
+- `Recurse`: the records that a recursor returns for a name outside our domains
+- `Choose`: the instances that the plugin filters keep
+
+The caller throws an error of a read into the generator. Errors that the core does not handle come
+out again and become SERVFAIL.
+
+    steps = resolve(question, rules, chance, now_s)
+    step = next(steps)
+    while True: step = steps.send(do(step))      # StopIteration holds the reply
+
+A reply of None means that the name is not ours: the caller forwards the question to a recursor.
+Randomness comes from the `random.Random` passed in, time from an argument.
+"""
+
+from __future__ import annotations
+
+import random
+import string
+from collections.abc import Generator
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
+
+from dns.name import Name
+from dns.rcode import Rcode
+from dns.rdatatype import RdataType
+
+from registry.agent.prepared_queries import QueryResult
+from registry.errors import NoPath, Rejected, Unavailable
+from registry.features.dns import records
+from registry.features.dns.names import (
+    Lookup,
+    LookupKind,
+    domain_name,
+    parse,
+    reverse_zone_of,
+    reversed_address,
+    zone_of,
+)
+from registry.features.dns.names_below import HasNamesBelow
+from registry.features.dns.records import AnswerRecord, InstanceAddress, NameLabels, Record
+from registry.features.dns.rules import Rules, ttl_seconds
+from registry.state.base import Query, Refused
+from registry.state.catalog.health import InstanceHealth, ServiceHealth
+from registry.state.catalog.queries import (
+    AddressOwners,
+    FindAddress,
+    NodeServices,
+    NodeServicesResult,
+)
+from registry.state.mesh.entries import IngressHealth
+from registry.state.prepared import ExecuteQuery, Execution
+from registry.values.catalog import SERVERS_SERVICE_ID, Node
+from registry.values.durations import parse_duration
+
+#: Most name servers in an NS answer.
+NAME_SERVERS_MAX = 3
+
+#: How many aliases within our domains are followed.
+ALIAS_DEPTH_MAX = 3
+
+#: Most records of an alias's target if the client does not use EDNS.
+ALIAS_RECORDS_MAX = 5
+
+#: Most records in an answer of any size.
+RECORDS_MAX = 4096
+
+_NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
+_TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """One DNS question.
+
+    `subnet` is the client subnet that a resolver reports, or "" (RFC 7871). The reply has up to
+    `records_max` + 1 records, so that the caller can see that there are more.
+    """
+
+    name: Name
+    rdtype: int
+    client: str = ""
+    subnet: str = ""
+    has_edns: bool = False
+    records_max: int = RECORDS_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """Step: run `query` on the state of a datacenter ("" for the local one). Result: its value."""
+
+    query: Query
+    datacenter: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RunPreparedQuery:
+    """Step: run a prepared query, with its failover to other datacenters. Result: `QueryResult`."""
+
+    query: ExecuteQuery
+    datacenter: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Recurse:
+    """Step: look up a name with a recursor. Result: `Reply`, empty on failure."""
+
+    name: Name
+    rdtype: int
+
+
+@dataclass(frozen=True, slots=True)
+class Choose:
+    """Step: let plugins filter and reorder the instances. Result: `list[InstanceHealth]`."""
+
+    question: Question
+    datacenter: str
+    instances: list[InstanceHealth]
+    places: list[InstanceAddress]
+
+
+Step = Read | RunPreparedQuery | Recurse | Choose
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """The sections of a response.
+
+    `depends_on_subnet`: clients in another subnet may get a different answer. `are_instances`: the
+    answers are instances of a service, of which a client needs only a few.
+    """
+
+    answers: list[AnswerRecord] = field(default_factory=list)
+    authority: list[Record] = field(default_factory=list)
+    additional: list[Record] = field(default_factory=list)
+    rcode: Rcode = Rcode.NOERROR
+    depends_on_subnet: bool = False
+    are_instances: bool = False
+
+
+T = TypeVar("T")
+Steps = Generator[Step, Any, T]
+
+
+def resolve(
+    question: Question, rules: Rules, chance: random.Random, now_s: int
+) -> Steps[Reply | None]:
+    """Answer a question by the DNS configuration of one agent."""
+    may_be_reverse = question.rdtype in (RdataType.PTR, RdataType.ANY)
+    if may_be_reverse and (address := reversed_address(question.name)):
+        return (yield from _reverse(question, rules, address))
+    zone = zone_of(question.name, rules.domains)
+    if zone is None:
+        return None
+    return (yield from _Search(question, zone, rules, chance, now_s).reply())
+
+
+def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
+    """Return NODATA for a reverse name that recursors do not know, if it leads to our addresses."""
+    zone = reverse_zone_of(question.name)
+    if zone is None or (question.rdtype == RdataType.PTR and reversed_address(question.name)):
+        return None
+    name = question.name.to_text(omit_final_dot=True).lower()
+    if not (yield Read(HasNamesBelow(kind="address", name=name))):
+        return None
+    soa = records.soa_record(rules.domains[0].labels, rules.soa, now_s)
+    return Reply(authority=[replace(soa, owner=zone.labels)])
+
+
+def _reverse(question: Question, rules: Rules, address: str) -> Steps[Reply | None]:
+    owners: AddressOwners = yield Read(FindAddress(address=address))
+    named = [(each, "node") for each in owners.nodes]
+    named += [(each, "service") for each in owners.services]
+    for name, kind in named:
+        if target := records.name_below(rules.domains[0].labels, name, kind, rules.datacenter):
+            pointer = records.name_record(question.name.labels, 0, RdataType.PTR, target)
+            return Reply([AnswerRecord(pointer)])
+    return None
+
+
+@dataclass
+class _Search:
+    """Finds the reply to one question about a name in one of our domains."""
+
+    question: Question
+    zone: Name
+    rules: Rules
+    chance: random.Random
+    now_s: int
+    depth: int = 0  # number of aliases followed so far
+
+    def __post_init__(self) -> None:
+        self.owner, self.rdtype = self.question.name.labels, self.question.rdtype
+        self.soa = records.soa_record(self.zone.labels, self.rules.soa, self.now_s)
+        #: The datacenter and the TTL of the records. A lookup may change both.
+        self.datacenter, self.ttl = self.rules.datacenter, self.rules.node_ttl
+        #: The reply about the target of the alias that this name is, if it is one.
+        self.target: Reply | None = None
+
+    @property
+    def is_wan(self) -> bool:
+        """Whether to return the addresses for clients in other datacenters."""
+        return self.rules.translate_wan and self.datacenter != self.rules.datacenter
+
+    def reply(self) -> Steps[Reply]:
+        """The end of a chain of aliases decides the code and the SOA record (RFC 6604, 2308)."""
+        reply = yield from self._own_reply()
+        if self.target is not None and self.rdtype in (RdataType.A, RdataType.AAAA):
+            return replace(reply, rcode=self.target.rcode, authority=self.target.authority)
+        return reply
+
+    def _own_reply(self) -> Steps[Reply]:
+        if self.rdtype in _TRANSFERS:
+            return Reply(rcode=Rcode.NOTIMP)
+        lookup = parse(self.question.name, self.zone, self.rdtype)
+        if lookup is None:
+            return self._no_such_name()
+        self.datacenter = lookup.datacenter or self.datacenter
+        try:
+            match lookup.kind:
+                case LookupKind.ADDRESS:
+                    return self._address(lookup.name)
+                case LookupKind.BRANCH:
+                    if self.datacenter != self.rules.datacenter:  # raises if it does not exist
+                        yield Read(NodeServices(node=""), self.datacenter)
+                    return self._no_data()
+                case LookupKind.ZONE:
+                    return (yield from self._zone())
+                case LookupKind.NODE:
+                    return (yield from self._node(lookup))
+                case LookupKind.QUERY:
+                    return replace((yield from self._query(lookup)), depends_on_subnet=True)
+                case _:
+                    return (yield from self._service(lookup))
+        except NoPath:
+            return self._no_such_name()  # the datacenter does not exist
+
+    def _no_data(self) -> Reply:
+        return Reply(authority=[self.soa])
+
+    def _no_such_name(self, *, has_names_below: bool = False) -> Reply:
+        """NXDOMAIN also denies all names below this one (RFC 8020), so those make it NODATA."""
+        name = self.question.name
+        if has_names_below or any(domain.is_subdomain(name) for domain in self.rules.domains):
+            return self._no_data()
+        return Reply(authority=[self.soa], rcode=Rcode.NXDOMAIN)
+
+    # Forms of names
+
+    def _zone(self) -> Steps[Reply]:
+        """Answer with the SOA record, and up to `NAME_SERVERS_MAX` random servers as NS records."""
+        if self.rdtype not in (RdataType.SOA, RdataType.NS, RdataType.ANY):
+            return Reply(authority=[self.soa])
+        found: list[InstanceHealth] = yield Read(ServiceHealth(name=SERVERS_SERVICE_ID))
+        nodes = {each.node.node: each.node for each in found if not records.is_critical(each)}
+        glue = [
+            address
+            for node in self.chance.sample(list(nodes.values()), len(nodes))
+            if (name := self._name_of(node))
+            and (address := records.address_record(name, self.ttl, node.address))
+        ][:NAME_SERVERS_MAX]
+        zone = self.zone.labels
+        servers = [records.name_record(zone, self.ttl, RdataType.NS, each.owner) for each in glue]
+        if self.rdtype == RdataType.SOA:
+            return Reply([AnswerRecord(self.soa)], servers, glue)
+        return self._with([self.soa, *servers] if self.rdtype == RdataType.ANY else servers, glue)
+
+    def _node(self, lookup: Lookup) -> Steps[Reply]:
+        query = NodeServices(node=lookup.name)
+        found: NodeServicesResult | None = yield Read(query, lookup.datacenter)
+        if found is None:
+            below = yield Read(HasNamesBelow(kind="node", name=lookup.name), lookup.datacenter)
+            return self._no_such_name(has_names_below=below)
+        if self.rdtype not in _NODE_TYPES:
+            return self._no_data()
+        meta = records.meta_records(self.owner, self.ttl, found.node.meta)
+        if self.rdtype == RdataType.TXT:
+            return self._with(meta, [])
+        addresses = yield from self._records_at(records.address_of(found.node, wan=self.is_wan))
+        if self.rdtype == RdataType.ANY:
+            return self._with(addresses + meta, [])
+        return self._with(addresses, meta if self.rules.meta_txt else [])
+
+    def _with(self, answers: list[Record], additional: list[Record]) -> Reply:
+        if not answers:
+            return Reply(authority=[self.soa])
+        return Reply([AnswerRecord(each) for each in answers], additional=additional)
+
+    def _service(self, lookup: Lookup) -> Steps[Reply]:
+        query: Query
+        if lookup.kind is LookupKind.INGRESS:
+            query = IngressHealth(service=lookup.name, passing_only=self.rules.only_passing)
+        else:
+            query = ServiceHealth(
+                name=lookup.name,
+                tags=(lookup.tag,) if lookup.tag else None,
+                passing_only=self.rules.only_passing,
+                connect=lookup.kind is LookupKind.CONNECT,
+            )
+        found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
+        healthy = [each for each in found if not records.is_critical(each)]
+        if lookup.port:
+            healthy = [each for each in healthy if records.port_named(each, lookup.port)]
+        if not healthy:
+            return self._no_such_name(has_names_below=(yield from self._has_names_below(lookup)))
+        if lookup.is_srv_only:
+            return self._no_data()
+        self.chance.shuffle(healthy)
+        self.ttl = self.rules.service_ttl(lookup.name)
+        return (yield from self._instances(healthy, lookup.port))
+
+    def _has_names_below(self, lookup: Lookup) -> Steps[bool]:
+        """Whether the name is the end of a tag with dots, of `PORT.port`, or of `_SERVICE._TAG`."""
+        ending = f"{lookup.port}.port" if lookup.port else lookup.tag
+        if not ending:
+            return lookup.name.startswith("_")  # any tag: finding it would need the whole catalog
+        query = ServiceHealth(name=lookup.name, passing_only=self.rules.only_passing)
+        found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
+        services = [each.service for each in found if not records.is_critical(each)]
+        names = [tag for each in services for tag in each.tags or ()]
+        names += [f"{port.name}.port" for each in services for port in each.ports or ()]
+        return any(name.lower().endswith(f".{ending.lower()}") for name in names)
+
+    def _query(self, lookup: Lookup) -> Steps[Reply]:
+        query = ExecuteQuery(name=lookup.name, agent_node=self.rules.node_name)
+        ran: QueryResult = yield RunPreparedQuery(query, lookup.datacenter)
+        if isinstance(ran.meta.value, Execution) and ran.meta.value.query.service.near == "_ip":
+            client = self.question.subnet or self.question.client
+            owners: AddressOwners = yield Read(FindAddress(address=client), lookup.datacenter)
+            if owners.nodes:
+                nearer = ExecuteQuery(name=lookup.name, agent_node=owners.nodes[0])
+                ran = yield RunPreparedQuery(nearer, lookup.datacenter)
+        found = ran.meta.value
+        if isinstance(found, Refused):
+            raise Rejected(found.reason)
+        if found is None or not found.instances:
+            if ran.has_failed:
+                raise Unavailable("a failover datacenter of the query does not answer")
+            below = yield Read(HasNamesBelow(kind="query", name=lookup.name), lookup.datacenter)
+            return self._no_such_name(has_names_below=below)
+        instances, definition = list(found.instances), found.query
+        if ran.failovers or not definition.service.near:
+            self.chance.shuffle(instances)
+        try:
+            self.ttl = ttl_seconds(parse_duration(definition.dns_ttl))
+        except ValueError:  # the query has no TTL, or an invalid one
+            self.ttl = self.rules.service_ttl(definition.service.service)
+        self.datacenter = ran.datacenter.lower() or self.rules.datacenter
+        return (yield from self._instances(instances))
+
+    def _address(self, digits: str) -> Reply:
+        rdtype = {8: RdataType.A, 32: RdataType.AAAA}.get(len(digits))
+        if rdtype is None or not all(digit in string.hexdigits for digit in digits):
+            return self._no_such_name()
+        record = Record(self.owner, self.ttl, rdtype, bytes.fromhex(digits))
+        if self.rdtype in (rdtype, RdataType.ANY):
+            return Reply([AnswerRecord(record)])
+        return Reply(authority=[self.soa], additional=[record])
+
+    # Instances
+
+    def _instances(self, found: list[InstanceHealth], port: str = "") -> Steps[Reply]:
+        """Answer with healthy instances, in their order. `port` is the name of a port."""
+        if self.rules.filtering and found:
+            places = [records.place_of(each, wan=self.is_wan, port_name=port) for each in found]
+            found = yield Choose(self.question, self.datacenter, found, places)
+        answers = []
+        if self.rdtype == RdataType.SRV:
+            answers = yield from self._srv(found, port)
+        elif self.rdtype in _NODE_TYPES and self.rdtype != RdataType.TXT:
+            answers = yield from self._addresses(found)
+        return Reply(answers, are_instances=True) if answers else Reply(authority=[self.soa])
+
+    def _addresses(self, found: list[InstanceHealth]) -> Steps[list[AnswerRecord]]:
+        """Return a record per distinct address.
+
+        If no instance has a suitable address, return the first host name as the only alias: a CNAME
+        excludes other records of that name (RFC 1034, 3.6.2).
+        """
+        wan = self.is_wan
+        hosts = [records.place_of(each, wan=wan).address for each in found]
+        limit = self.question.records_max + 1
+        addresses = (records.address_record(self.owner, self.ttl, host) for host in hosts)
+        fitting = (each for each in addresses if each and records.matches_type(each, self.rdtype))
+        answers = records.distinct(fitting, min(limit, self.rules.a_record_limit or limit))
+        names = (host for host in hosts if host and records.ip_of(host) is None)
+        if not answers and (name := next(names, None)):
+            answers = yield from self._records_at(name)
+        return [AnswerRecord(each) for each in answers]
+
+    def _srv(self, found: list[InstanceHealth], port: str) -> Steps[list[AnswerRecord]]:
+        answers: dict[Record, AnswerRecord] = {}
+        for each in found:
+            place = records.place_of(each, wan=self.is_wan, port_name=port)
+            node_name = self._name_of(each.node)
+            target = self._srv_target(node_name, place)
+            if target is None:
+                continue
+            weight = records.weight_of(each)
+            record = records.srv_record(self.owner, self.ttl, weight, place.port, target)
+            if record in answers:
+                continue
+            address = records.address_record(target, self.ttl, place.address)
+            about = [address] if address else (yield from self._follow(target, RdataType.A))
+            if self.rules.meta_txt and node_name:
+                about = about + records.meta_records(node_name, self.ttl, each.node.meta)
+            answers[record] = AnswerRecord(record, tuple(about))
+            if len(answers) > self.question.records_max:
+                break
+        return list(answers.values())
+
+    def _name_of(self, node: Node) -> NameLabels | None:
+        """Return the DNS name of a node, or None if DNS cannot express it."""
+        return records.name_below(self.zone.labels, node.node, "node", self.datacenter)
+
+    def _srv_target(self, node: NameLabels | None, place: InstanceAddress) -> NameLabels | None:
+        """Return the target name of an SRV record, or None if DNS cannot express it."""
+        if records.ip_of(place.address) is None:
+            return _host_labels(place.address)
+        if node and not place.own:
+            return node
+        return records.address_name(self.zone.labels, place.address, self.datacenter)
+
+    def _records_at(self, address: str) -> Steps[list[Record]]:
+        """Return the records of the requested name for an address, which may be a host name."""
+        if record := records.address_record(self.owner, self.ttl, address):
+            return [record] if records.matches_type(record, self.rdtype) else []
+        target = _host_labels(address)
+        if target is None:
+            return []
+        alias = records.name_record(self.owner, self.ttl, RdataType.CNAME, target)
+        if self.rdtype == RdataType.CNAME:
+            return [alias]
+        wanted = RdataType.AAAA if self.rdtype == RdataType.AAAA else RdataType.A
+        found = yield from self._follow(target, wanted)
+        return [alias, *found]
+
+    def _follow(self, target: NameLabels, rdtype: int) -> Steps[list[Record]]:
+        """Look up the target of an alias, in the catalog or with a recursor."""
+        name = Name(target)
+        zone = zone_of(name, self.rules.domains)
+        reply = Reply()
+        if zone is None:
+            reply = yield Recurse(name, rdtype)
+        elif self.depth < ALIAS_DEPTH_MAX:
+            question = replace(self.question, name=name, rdtype=rdtype)
+            search = replace(self, question=question, zone=zone, depth=self.depth + 1)
+            reply = yield from search.reply()
+        self.target = reply
+        found = [each.record for each in reply.answers]
+        return found if self.question.has_edns else found[:ALIAS_RECORDS_MAX]
+
+
+def _host_labels(text: str) -> NameLabels | None:
+    """Return the labels of a host name registered as an address, or None if it is invalid."""
+    try:
+        return domain_name(text).labels if text else None
+    except ValueError:
+        return None

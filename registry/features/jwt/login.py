@@ -1,0 +1,59 @@
+"""Verifies a JWT with the keys and rules in the `Config` of an auth method."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, Final
+
+from registry.features.jwt.claims import accepted_claims
+from registry.features.jwt.key_sets import DiscoveredKeySet, RemoteKeySet, trust
+from registry.features.jwt.keys import IssuerKey, keys_of_pems, signed_payload
+from registry.features.jwt.settings import ALGORITHMS, JwtSettings, read_settings
+from registry.hooks import LoginClaims, LoginRefused
+
+#: The keys of so many URLs are kept. The least recently used ones are fetched again.
+KEY_SETS_MAX: Final = 256
+
+
+class JwtLogin:
+    """The two functions of a `LoginType`, and the fetched keys of one server."""
+
+    def __init__(self) -> None:
+        self._key_set = lru_cache(KEY_SETS_MAX)(RemoteKeySet)
+        self._discovered_key_set = lru_cache(KEY_SETS_MAX)(DiscoveredKeySet)
+
+    async def value_names(self, config: Mapping[str, Any]) -> list[str]:
+        settings = read_settings(config)
+        await asyncio.to_thread(keys_of_pems, settings.public_keys)
+        if settings.jwks_ca_cert:
+            await asyncio.to_thread(trust, settings.jwks_ca_cert)
+        if settings.discovery_ca_cert:
+            await asyncio.to_thread(trust, settings.discovery_ca_cert, "OIDCDiscoveryCACert")
+        return list(settings.claim_mappings.values())
+
+    async def verify(self, config: Mapping[str, Any], token: str) -> LoginClaims:
+        if not token:
+            raise LoginRefused("missing jwt")
+        settings = read_settings(config)
+        payload = await self._payload(settings, token)
+        if payload is None:
+            raise LoginRefused("no known key successfully validated the token signature")
+        return accepted_claims(payload, settings, time.time())
+
+    async def _payload(self, settings: JwtSettings, token: str) -> bytes | None:
+        async def signed_by(keys: list[IssuerKey]) -> bytes | None:
+            allowed = settings.algorithms or ALGORITHMS
+            return await asyncio.to_thread(signed_payload, token, keys, allowed)
+
+        if settings.public_keys:
+            return await signed_by(await asyncio.to_thread(keys_of_pems, settings.public_keys))
+        remote = (
+            self._key_set(settings.jwks_url, settings.jwks_ca_cert)
+            if settings.jwks_url
+            else self._discovered_key_set(settings.discovery_url, settings.discovery_ca_cert)
+        )
+        # If no known key fits, the issuer may have added one.
+        return await signed_by(remote.known()) or await signed_by(await remote.refreshed())

@@ -1,0 +1,119 @@
+"""Verifies the token of a service account: the API of its Kubernetes cluster reviews it.
+
+Source: https://kubernetes.io/docs/reference/kubernetes-api/authentication-resources/token-review-v1/
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, urlsplit
+
+import msgspec
+
+from registry.hooks import LoginClaims, LoginRefused
+from registry.tasks import import_in_thread
+from registry.urls import shown_url
+
+logger = logging.getLogger("registry.server")
+
+#: For each of the two requests of a login.
+TIMEOUT_S: Final = 4.0
+
+_KEYS: Final = ("Host", "CACert", "ServiceAccountJWT")
+#: An annotation of a service account that replaces its name in binding rules.
+_NAME_ANNOTATION: Final = "consul.hashicorp.com/service-name"
+
+
+class _Settings(NamedTuple):
+    host: str
+    trust: ssl.SSLContext
+    token: str
+
+
+class _User(msgspec.Struct):
+    username: str = ""
+    uid: str = ""
+
+
+class _Status(msgspec.Struct):
+    authenticated: bool = False
+    user: _User = msgspec.field(default_factory=_User)
+
+
+class _Metadata(msgspec.Struct):
+    annotations: dict[str, str] = {}
+
+
+class _ApiObject(msgspec.Struct):
+    """The parts of a token review or a service account that a login needs."""
+
+    status: _Status = msgspec.field(default_factory=_Status)
+    metadata: _Metadata = msgspec.field(default_factory=_Metadata)
+
+
+async def value_names(config: Mapping[str, Any]) -> list[str]:
+    await asyncio.to_thread(_settings, config)
+    return ["namespace", "name", "uid"]
+
+
+async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:
+    if not bearer_token:
+        raise LoginRefused("missing jwt")
+    settings = await asyncio.to_thread(_settings, config)
+    version = "authentication.k8s.io/v1"
+    review = {"apiVersion": version, "kind": "TokenReview", "spec": {"token": bearer_token}}
+    status = (await _request(settings, f"/apis/{version}/tokenreviews", review)).status
+    match status.user.username.split(":"):
+        case ["system", "serviceaccount", namespace, name] if status.authenticated:
+            path = f"/api/v1/namespaces/{quote(namespace, '')}/serviceaccounts/{quote(name, '')}"
+            account = await _request(settings, path)
+            name = account.metadata.annotations.get(_NAME_ANNOTATION) or name
+            return LoginClaims(
+                values={"namespace": namespace, "name": name, "uid": status.user.uid}
+            )
+    raise LoginRefused("the bearer token is not a valid token of a service account")
+
+
+def _settings(config: Mapping[str, Any]) -> _Settings:
+    """Read a `Config`, whose keys may have any case. Raises `ValueError` if it is invalid."""
+    given = {key.lower(): value for key, value in config.items() if value}
+    for key in _KEYS:
+        if not isinstance(given.get(key.lower()), str):
+            raise ValueError(f"Config.{key} is required")
+    host, ca_cert, token = (given.pop(key.lower()).strip() for key in _KEYS)
+    if given:
+        raise ValueError(f"Config has unknown keys: {', '.join(sorted(given))}")
+    host = host if "://" in host else f"https://{host}"
+    if not (urlsplit(host).scheme in ("http", "https") and urlsplit(host).hostname):
+        raise ValueError("Config.Host must be an address such as https://192.0.2.1:6443")
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("Config.ServiceAccountJWT is not a JWT")
+    try:
+        trust = ssl.create_default_context(cadata=ca_cert or "none")  # "" would trust the system's
+    except (ssl.SSLError, TypeError, ValueError):
+        raise ValueError("Config.CACert is not a certificate in PEM format") from None
+    return _Settings(host.rstrip("/"), trust, token)
+
+
+async def _request(settings: _Settings, path: str, body: object = None) -> _ApiObject:
+    httpx = await import_in_thread("httpx")
+    method, headers = "POST" if body else "GET", {"Authorization": f"Bearer {settings.token}"}
+    try:
+        async with (
+            httpx.AsyncClient(verify=settings.trust, trust_env=False, headers=headers) as client,
+            asyncio.timeout(TIMEOUT_S),
+        ):
+            response = await client.request(method, settings.host + path, json=body)
+        if response.is_success:
+            return msgspec.json.decode(response.content, type=_ApiObject)
+        reason = f"{path} has answered with status {response.status_code}"
+    except (httpx.HTTPError, httpx.InvalidURL, OSError, msgspec.MsgspecError) as error:
+        reason = str(error) or type(error).__name__
+    logger.warning(
+        "cannot ask Kubernetes about a login: url=%s error=%s", shown_url(settings.host), reason
+    )
+    raise LoginRefused("the Kubernetes API gave no usable answer; see the log of the leader")

@@ -1,0 +1,12 @@
+"""Adds the login type `kubernetes`."""
+
+from __future__ import annotations
+
+from registry.hooks import LoginType, hookimpl
+
+
+@hookimpl
+def registry_login_types() -> list[LoginType]:
+    from registry.features.kubernetes.login import value_names, verify
+
+    return [LoginType(name="kubernetes", value_names=value_names, verify=verify)]

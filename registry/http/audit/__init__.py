@@ -1,5 +1,0 @@
-"""The audit log: two JSON lines for each HTTP request, which say who asked for what.
-
-Start at `pipeline`. `entries` decides what a line may contain, `writer` moves the lines off the
-event loop, and `files` rotates them. An agent without `audit.enabled` does not import this package.
-"""

@@ -1,0 +1,368 @@
+"""Decoding questions, and encoding and truncating replies."""
+
+from __future__ import annotations
+
+import random
+import struct
+from typing import Any
+
+import dns.edns
+import dns.flags
+import dns.message
+import dns.name
+import dns.rcode
+import pytest
+from dns.rcode import Rcode
+from dns.rdatatype import RdataType
+from hypothesis import given
+from hypothesis import strategies as st
+
+from registry.config.values import AgentConfig, DnsConfig
+from registry.features.dns.messages import (
+    DnsRequest,
+    Malformed,
+    Unanswerable,
+    encode_error,
+    encode_reply,
+    read_question,
+)
+from registry.features.dns.records import (
+    AnswerRecord,
+    Record,
+    address_record,
+    meta_records,
+    srv_record,
+)
+from registry.features.dns.resolver import Reply
+from registry.features.dns.rules import Rules
+
+NAME = dns.name.from_text("web.service.consul.")
+OWNER = NAME.labels
+
+
+def rules(recursors: tuple[str, ...] = (), **more: Any) -> Rules:
+    return Rules.from_config(AgentConfig(dns_config=DnsConfig(**more), recursors=recursors))
+
+
+def request(rdtype: str = "A", *, over_tcp: bool = False, **more: Any) -> DnsRequest:
+    query = dns.message.make_query(NAME, rdtype, **more)
+    return read_question(query.to_wire(), "127.0.0.1", over_tcp=over_tcp)
+
+
+def addresses(count: int) -> Reply:
+    found = [address_record(OWNER, 0, f"10.0.{at // 250}.{at % 250}") for at in range(count)]
+    return Reply([AnswerRecord(each) for each in found if each is not None], are_instances=True)
+
+
+def services(count: int, meta: dict[str, str] | None = None, node: str = "node") -> Reply:
+    answers = []
+    for number in range(count):
+        target = dns.name.from_text(f"{node}{number}.node.dc1.consul.").labels
+        address = address_record(target, 0, f"10.0.{number // 250}.{number % 250}")
+        assert address is not None
+        record = srv_record(OWNER, 0, 1, 80, target)
+        answers.append(AnswerRecord(record, (address, *meta_records(target, 0, meta))))
+    return Reply(answers, are_instances=True)
+
+
+def texts(count: int) -> Reply:
+    """Return a node with this metadata."""
+    meta = {f"key-{number:02}": "v" * 20 for number in range(count)}
+    return Reply([AnswerRecord(each) for each in meta_records(OWNER, 0, meta)])
+
+
+def read(packet: bytes) -> dns.message.Message:
+    return dns.message.from_wire(packet, one_rr_per_rrset=True)
+
+
+def counts(packet: bytes) -> tuple[int, int]:
+    """Return the number of records in the answer and the additional section."""
+    message = read(packet)
+    return len(message.answer), len(message.additional)
+
+
+@pytest.mark.parametrize(
+    ("question", "limit", "count"),
+    [
+        ({}, 3, 3),
+        ({}, 1, 1),
+        ({}, 8, 8),
+        ({}, 100, 8),
+        ({"use_edns": 0, "payload": 512}, 3, 3),
+        ({"use_edns": 0, "payload": 4096}, 3, 20),
+        ({"over_tcp": True}, 3, 20),
+    ],
+    ids=["plain", "one", "eight", "never more", "EDNS 512", "EDNS 4096", "over TCP"],
+)
+def test_number_of_records_over_udp(question: dict[str, Any], limit: int, count: int) -> None:
+    packet = encode_reply(request(**question), addresses(20), rules(udp_answer_limit=limit))
+    assert counts(packet) == (count, 0)
+
+
+def test_number_of_records_over_tcp() -> None:
+    assert counts(encode_reply(request(over_tcp=True), addresses(3000), rules()))[0] == 3000
+    packet = encode_reply(request(over_tcp=True), addresses(6000), rules())
+    assert counts(packet)[0] == 4093  # 4096 would not fit
+    assert 0xFFFF - 16 < len(packet) <= 0xFFFF
+    question = request("SRV", over_tcp=True)
+    packet = encode_reply(question, services(1500), rules())
+    assert 0xFFFF - 500 < len(packet) <= 0xFFFF
+    answers, additional = counts(packet)
+    assert answers == additional <= 1024
+
+
+def test_the_512_byte_limit_applies_to_the_uncompressed_size() -> None:
+    reply, few = services(20), rules(udp_answer_limit=8)
+    packet = encode_reply(request("SRV"), reply, few)
+    uncompressed = encode_reply(
+        request("SRV"), reply, rules(udp_answer_limit=8, disable_compression=True)
+    )
+    assert counts(packet) == counts(uncompressed) == (4, 4)
+    assert len(packet) < len(uncompressed) <= 512
+    one_more = len(uncompressed) + (len(uncompressed) - 12 - 24) // 4
+    assert one_more > 512
+
+
+def test_udp_responses_are_limited_even_if_the_client_accepts_more() -> None:
+    """The source address may be forged, and large responses would flood its owner."""
+    packet = encode_reply(request("SRV", use_edns=0, payload=65_535), services(1000), rules())
+    assert 2048 < len(packet) <= 4096
+
+
+@pytest.mark.parametrize("size", [700, 1232, 4096])
+def test_a_response_uses_the_announced_size(size: int) -> None:
+    question = request("SRV", use_edns=0, payload=size)
+    packet = encode_reply(question, services(100), rules())
+    answers, additional = counts(packet)
+    assert answers == additional
+    assert len(packet) <= size < len(packet) + 80
+    assert read(packet).payload == size
+
+
+def test_an_announced_size_below_512_counts_as_512() -> None:
+    for size in (0, 100):
+        packet = encode_reply(request("SRV", use_edns=0, payload=size), services(100), rules())
+        assert 200 < len(packet) <= 512
+
+
+@pytest.mark.parametrize(
+    ("question", "count"),
+    [({}, 3), ({"use_edns": 0, "payload": 1232}, 18), ({"use_edns": 0, "payload": 4096}, 40)],
+    ids=["plain", "EDNS 1232", "EDNS 4096"],
+)
+def test_metadata_is_dropped_before_instances(question: dict[str, Any], count: int) -> None:
+    """Each of the 40 nodes has the metadata that an agent sets."""
+    reply = services(40, {"consul-network-segment": ""}, node="worker-a-")
+    packet = encode_reply(request("SRV", **question), reply, rules())
+    kinds = [each.rdtype for each in read(packet).additional]
+    assert counts(packet)[0] == kinds.count(RdataType.A) == count
+    assert kinds.count(RdataType.TXT) == (40 if count == 40 else 0)
+
+
+def test_long_metadata_is_dropped_and_all_instances_stay() -> None:
+    assert counts(encode_reply(request("SRV"), services(3, {"k": "v" * 500}), rules())) == (3, 3)
+    node = Reply(addresses(1).answers, additional=meta_records(OWNER, 0, {"k": "v" * 500}))
+    assert counts(encode_reply(request(), node, rules())) == (1, 0)
+
+
+def test_additional_addresses_are_dropped_before_the_last_answer() -> None:
+    (answer,) = services(1).answers
+    behind = tuple(each.record for each in addresses(40).answers)
+    packet = encode_reply(request("SRV"), Reply([AnswerRecord(answer.record, behind)]), rules())
+    assert counts(packet)[0] == 1
+    assert 0 < counts(packet)[1] < 40
+    assert len(packet) <= 512
+
+
+@pytest.mark.parametrize("size", [513, 1232, 4096])
+def test_many_additional_records_fill_the_announced_size(size: int) -> None:
+    (answer,) = services(1).answers
+    behind = tuple(each.record for each in addresses(300).answers)
+    reply = Reply([AnswerRecord(answer.record, behind)], are_instances=True)
+    packet = encode_reply(request("SRV", use_edns=0, payload=size), reply, rules())
+    assert counts(packet)[0] == 1
+    assert size - 16 < len(packet) <= size
+
+
+def test_the_answer_limit_applies_to_instances_only() -> None:
+    """A few instances are enough, but all records of a node matter."""
+    packet = encode_reply(request("TXT"), texts(6), rules(udp_answer_limit=1))
+    assert counts(packet) == (6, 0)
+    assert not read(packet).flags & dns.flags.TC
+
+
+def test_a_truncated_answer_about_a_node_sets_tc() -> None:
+    packet = encode_reply(request("TXT"), texts(30), rules())
+    assert 6 < counts(packet)[0] < 30
+    assert read(packet).flags & dns.flags.TC
+    assert counts(encode_reply(request("TXT", over_tcp=True), texts(30), rules()))[0] == 30
+
+
+def test_an_answer_longer_than_the_limit_is_dropped() -> None:
+    reply = Reply([AnswerRecord(each) for each in meta_records(OWNER, 0, {"k": "v" * 600})])
+    packet = encode_reply(request("TXT"), reply, rules())
+    assert counts(packet) == (0, 0)
+    assert read(packet).flags & dns.flags.TC
+
+
+def test_an_answer_limit_of_zero_returns_no_records() -> None:
+    assert counts(encode_reply(request(), addresses(5), rules(udp_answer_limit=0))) == (0, 0)
+
+
+@pytest.mark.parametrize(("truncate", "count"), [(True, 3), (True, 4), (False, 4)])
+def test_tc_is_set_for_instances_only_if_enabled(truncate: bool, count: int) -> None:
+    packet = encode_reply(request(), addresses(count), rules(enable_truncate=truncate))
+    assert bool(read(packet).flags & dns.flags.TC) == (truncate and count > 3)
+
+
+def test_compression_can_be_disabled() -> None:
+    short = encode_reply(request(), addresses(3), rules())
+    long = encode_reply(request(), addresses(3), rules(disable_compression=True))
+    assert len(long) == len(short) + 3 * (len(NAME.to_wire() or b"") - 2)
+    assert read(short).answer == read(long).answer
+
+
+def test_additional_records_are_not_repeated() -> None:
+    reply = services(1)
+    twice = Reply([*reply.answers, *reply.answers], additional=list(reply.answers[0].additional))
+    assert counts(encode_reply(request("SRV"), twice, rules()))[1] == 1
+
+
+def flags(packet: bytes) -> set[str]:
+    return set(dns.flags.to_text(read(packet).flags).split())
+
+
+def test_flags() -> None:
+    assert flags(encode_reply(request(), addresses(1), rules())) == {"QR", "AA", "RD"}
+    with_recursors = rules(recursors=("127.0.0.1:53",))
+    assert flags(encode_reply(request(), addresses(1), with_recursors)) == {"QR", "AA", "RD", "RA"}
+    assert flags(encode_error(request(), Rcode.SERVFAIL, rules())) == {"QR", "AA", "RD"}
+    query = dns.message.make_query("example.com", "A")
+    foreign = read_question(query.to_wire(), "127.0.0.1", over_tcp=False)
+    assert flags(encode_error(foreign, Rcode.SERVFAIL, rules())) == {"QR", "RD"}
+
+
+def test_the_response_keeps_the_spelling_of_the_question() -> None:
+    query = dns.message.make_query("WeB.Service.consul", "A", id=7)
+    question = read_question(query.to_wire(), "127.0.0.1", over_tcp=False)
+    message = read(encode_reply(question, addresses(1), rules()))
+    assert message.id == 7
+    assert message.question[0].name.to_text() == "WeB.Service.consul."
+
+
+@pytest.mark.parametrize(("depends", "scope"), [(False, 0), (True, 24)])
+@pytest.mark.parametrize("subnet", ["198.51.100.0", "2001:d00::"])
+def test_the_client_subnet_is_echoed_with_its_scope(subnet: str, depends: bool, scope: int) -> None:
+    option = dns.edns.ECSOption(subnet, 24)
+    question = request(use_edns=0, payload=1400, options=[option])
+    assert question.question.subnet == subnet
+    reply = addresses(1)
+    packet = encode_reply(question, Reply(reply.answers, depends_on_subnet=depends), rules())
+    message = read(packet)
+    (echoed,) = message.options
+    assert isinstance(echoed, dns.edns.ECSOption)
+    assert (echoed.address, echoed.srclen, echoed.scopelen) == (option.address, 24, scope)
+    assert message.payload == 1400
+    assert message.edns == 0
+
+
+def test_extended_response_codes() -> None:
+    packet = encode_error(request(use_edns=0), Rcode.BADVERS, rules())
+    assert read(packet).rcode() == Rcode.BADVERS
+
+
+# Invalid questions
+
+GOOD = dns.message.make_query(NAME, "A", id=0x1234).to_wire()
+
+
+@pytest.mark.parametrize(
+    "packet",
+    [b"", b"\x12", GOOD[:11], GOOD[:2] + b"\x80" + GOOD[3:]],
+    ids=["nothing", "a byte", "half a header", "an answer"],
+)
+def test_packets_without_a_response(packet: bytes) -> None:
+    with pytest.raises(Unanswerable):
+        read_question(packet, "127.0.0.1", over_tcp=False)
+
+
+@pytest.mark.parametrize(
+    ("packet", "rcode"),
+    [
+        (GOOD[:-1], Rcode.FORMERR),
+        (GOOD[:12] + b"\xc0\x0c" + GOOD[-4:], Rcode.FORMERR),
+        (GOOD[:4] + b"\0\0" + GOOD[6:12], Rcode.FORMERR),
+        (GOOD[:4] + b"\0\2" + GOOD[6:] + GOOD[12:], Rcode.FORMERR),
+        (GOOD[:6] + b"\0\1" + GOOD[8:] + GOOD[12:] + bytes(6), Rcode.FORMERR),
+        (GOOD[:10] + b"\0\5" + GOOD[12:] + (b"\xc0\x0c\0\1\0\1" + bytes(6)) * 5, Rcode.FORMERR),
+        (GOOD + bytes(4096), Rcode.FORMERR),
+        (GOOD[:2] + b"\x28" + GOOD[3:], Rcode.NOTIMP),
+        (GOOD[:2] + b"\x21" + GOOD[3:], Rcode.NOTIMP),
+    ],
+    ids=[
+        "cut",
+        "a ring of names",
+        "no question",
+        "two questions",
+        "an answer in it",
+        "too much besides",
+        "too long",
+        "update",
+        "notify",
+    ],
+)
+def test_packets_answered_with_an_error_code(packet: bytes, rcode: Rcode) -> None:
+    with pytest.raises(Malformed) as caught:
+        read_question(packet, "127.0.0.1", over_tcp=False)
+    number, said = struct.unpack_from("!HH", caught.value.answer)
+    assert (number, said & 0x0F, len(caught.value.answer)) == (0x1234, rcode, 12)
+    assert said & dns.flags.QR
+    assert not said & dns.flags.AA
+
+
+@given(st.binary(max_size=600))
+def test_random_packets(packet: bytes) -> None:
+    _read_or_refused(packet)
+
+
+@given(st.integers(0, 1 << 32))
+def test_questions_with_changed_bytes(seed: int) -> None:
+    chance = random.Random(seed)
+    option = dns.edns.ECSOption("198.51.100.0", 24)
+    query = dns.message.make_query(NAME, "SRV", use_edns=0, options=[option])
+    packet = bytearray(query.to_wire())
+    for _ in range(chance.randrange(1, 6)):
+        packet[chance.randrange(2, len(packet))] = chance.randrange(256)
+    _read_or_refused(bytes(packet))
+    _read_or_refused(bytes(packet[: chance.randrange(12, len(packet) + 1)]))
+
+
+def _read_or_refused(packet: bytes) -> None:
+    """Any decoded question gets a valid response."""
+    try:
+        question = read_question(packet, "127.0.0.1", over_tcp=False)
+    except Unanswerable:
+        return
+    except Malformed as problem:
+        dns.message.from_wire(problem.answer)
+        return
+    answer = encode_reply(question, services(3), rules())
+    dns.message.from_wire(answer)
+    assert len(answer) <= question.bytes_max
+
+
+def test_records_are_hashable() -> None:
+    one, two = (address_record(OWNER, 0, text) for text in ("10.0.0.1", "10.0.0.1"))
+    assert isinstance(one, Record)
+    assert one == two
+
+
+def test_no_pointer_leads_beyond_the_first_16_kib() -> None:
+    """A target may begin below that limit while its later labels lie beyond it."""
+    target = (b"x" * 60, b"example", b"")
+    padding = Record(OWNER, 0, 65280, bytes(0x4000 - 90))
+    parent = address_record(target[1:], 0, "10.0.0.1")
+    assert parent is not None
+    answers = [AnswerRecord(padding), AnswerRecord(srv_record(OWNER, 0, 1, 80, target), (parent,))]
+    packet = encode_reply(request("SRV", over_tcp=True), Reply(answers), rules())
+    assert read(packet).additional[0].name.labels == target[1:]
