@@ -145,6 +145,10 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: Seconds that the leader may need for this command, in addition to the time for any command.
     takes_s: ClassVar[float] = 0.0
 
+    #: Whether its rights depend on records that can get another owner. Then `apply` checks them
+    #: again (`registry.state.access.rechecked`).
+    is_contested: ClassVar[bool] = False
+
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
     #: The metric that has the leader's time for this command; "" = none.

@@ -35,7 +35,6 @@ from registry.state import (
     times,
     txn,
 )
-from registry.state.access import rechecked
 from registry.state.acl import explaining, grants, legacy, login, policies, replicas, setup, tokens
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import restore
@@ -88,7 +87,6 @@ SCHEMA: Final = Schema(
     orders,
     flapping,
     recent_queries,
-    rechecked,
     restore,
     search,
     sinks,
@@ -122,8 +120,8 @@ def _command_bounds(kind: type) -> msgspec.msgpack.Decoder[Any]:
 
     Each is created at its first use, because all together take 70 ms.
     """
-    # The decoder of all types rejects an unknown one.
-    return bounds_decoder([kind] if kind in SCHEMA.commands else SCHEMA.commands)
+    known = [each for each in SCHEMA.commands if issubclass(each, kind)]
+    return bounds_decoder(known or SCHEMA.commands)  # that of all types rejects an unknown one
 
 
 def encode_command(command: Command) -> bytes:

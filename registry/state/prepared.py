@@ -101,6 +101,7 @@ class UpdateQuery(Command, tag="query-update", frozen=True, kw_only=True):
 
     query: PreparedQuery
 
+    is_contested = True
     rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
@@ -118,6 +119,7 @@ class DeleteQuery(Command, tag="query-delete", frozen=True, kw_only=True):
 
     id: str
 
+    is_contested = True
     rpc_name, timer = "PreparedQuery.Apply", "prepared-query.apply"
 
     def authorize(self, rights: Rights, reader: Reader) -> None:

@@ -14,6 +14,7 @@ from typing import Any, Union
 
 import msgspec
 
+from registry.state.access.rechecked import Rechecked
 from registry.state.base import Command, Query, Transaction
 
 
@@ -34,8 +35,9 @@ class Schema:
         if not new:
             return
         self.modules += new
-        self.commands = _subclasses(Command, self.modules)
-        self.queries = _subclasses(Query, self.modules)
+        commands = _subclasses(Command, self.modules)
+        self.commands = tuple(sorted((*commands, Rechecked.for_decoding(commands)), key=_tag))
+        self.queries = tuple(sorted(_subclasses(Query, self.modules), key=_tag))
         self.listeners += tuple(
             each.after_command for each in new if hasattr(each, "after_command")
         )
@@ -54,15 +56,14 @@ class Schema:
         return any(_tag(kind) == tag for kind in self.commands)
 
 
-def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> tuple[type[Any], ...]:
-    found = (
+def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[Any]]:
+    return [
         kind
         for module in modules
         if module.__name__ != base.__module__
         for kind in vars(module).values()
         if isinstance(kind, type) and issubclass(kind, base) and kind.__module__ == module.__name__
-    )
-    return tuple(sorted(found, key=_tag))
+    ]
 
 
 def _tag(kind: type[msgspec.Struct]) -> str:

@@ -209,6 +209,7 @@ class Txn(Command, tag="txn", frozen=True, kw_only=True):
 
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
 
+    is_contested = True
     rpc_name, timer = "Txn.Apply", "txn.apply"
     authorize = _authorize_each
     visible = _visible_results

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol, get_args
+from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
 
@@ -16,14 +16,12 @@ from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
 from registry.server.proposals import WritePreparation
 from registry.server.validation import Validators, plugin_refusal
-from registry.state.access.rechecked import OVERTAKEN, CheckedRights, Contested
+from registry.state.access.rechecked import OVERTAKEN, CheckedRights
 from registry.state.base import Command, ReadOptions, Refused
 from registry.state.txn import Txn, TxnOutcome, carries_secret
 
 #: How often a command is checked and proposed while other writes keep changing the owners.
 _ATTEMPTS: Final = range(3)
-
-_CONTESTED: Final = frozenset(get_args(Contested))
 
 
 class Primary(Protocol):
@@ -82,7 +80,7 @@ class CheckedWrites:
 
     def _propose(self, command: Command, rights: Rights) -> Awaitable[Any]:
         """Authorize a command, encrypt its secrets, and propose it once."""
-        checked = CheckedRights(rights) if type(command) in _CONTESTED else None
+        checked = CheckedRights(rights) if command.is_contested else None
         command.authorize(checked or rights, self.state.machine.reader)
         # A command that needs no right now may need one in `apply`, unless it only writes keys.
         writes = checked.writes if checked else None

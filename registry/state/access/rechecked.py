@@ -1,7 +1,7 @@
 """Closes the gap between the leader's check of a command and its `apply`.
 
-Some commands need rights that depend on the state: replacing a service id needs write on its
-current service. Another command may be applied after the check and give that id to a foreign
+A contested command needs rights that depend on the state: replacing a service id needs write on
+its current service. Another command may be applied after the check and give that id to a foreign
 service. So the leader puts the rights that it has checked into the log, and `apply` refuses the
 command if it needs other rights by then. The leader then checks it again.
 
@@ -10,7 +10,8 @@ Therefore `authorize` of these commands is part of `apply`: a change of it needs
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Any, Final, Union, cast
 
 import msgspec
 
@@ -18,12 +19,7 @@ from registry.acl.rights import Decision, Need, Rights
 from registry.errors import Rejected
 from registry.state.access import servers_only
 from registry.state.base import Command, Refused, Transaction
-from registry.state.catalog.commands import Deregister, GiveOrder, Register
-from registry.state.prepared import DeleteQuery, UpdateQuery
-from registry.state.txn import Txn, TxnOutcome
-
-#: The commands whose rights depend on records that can get another owner.
-Contested = Register | Deregister | GiveOrder | Txn | UpdateQuery | DeleteQuery
+from registry.state.txn import TxnOutcome
 
 OVERTAKEN: Final = Refused("another write changed the same record meanwhile; retry", "conflict")
 
@@ -62,7 +58,7 @@ class _LoggedRights(Rights):
 class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
     """Apply `command` if it needs no rights but `writes`. Returns its result, or `OVERTAKEN`."""
 
-    command: Contested
+    command: Command
     writes: tuple[str, ...]  # such as "service:web"
 
     authorize = servers_only
@@ -76,9 +72,21 @@ class Rechecked(Command, tag="rechecked", frozen=True, kw_only=True):
             origin=stamped.origin,
         )
 
+    @classmethod
+    def for_decoding(cls, commands: Iterable[type[Command]]) -> type[Command]:
+        """This type with the contested ones of `commands` as the type of `command`."""
+        contested = tuple(kind for kind in commands if kind.is_contested)
+        field = ("command", Union[contested])  # noqa: UP007 - built from a tuple
+        tag = cls.__struct_config__.tag
+        kind = msgspec.defstruct(
+            cls.__name__, [field], bases=(cls,), module=__name__, tag=tag, kw_only=True
+        )
+        return cast("type[Command]", kind)
+
     def apply(self, tx: Transaction) -> int | str | TxnOutcome | Refused:
         try:
             self.command.authorize(_LoggedRights(self.writes), tx)
         except Rejected:
             return OVERTAKEN
-        return self.command.apply(tx)
+        result: int | str | TxnOutcome | Refused = self.command.apply(tx)
+        return result

@@ -113,6 +113,7 @@ class Register(Command, tag="catalog-register", frozen=True, kw_only=True):
     service: Service | None = None
     checks: tuple[Check, ...] = ()
 
+    is_contested = True
     rpc_name, timer = "Catalog.Register", "catalog.register"
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
@@ -193,6 +194,7 @@ class Deregister(Command, tag="catalog-deregister", frozen=True, kw_only=True):
     service_id: str = ""
     check_id: str = ""
 
+    is_contested = True
     rpc_name, timer = "Catalog.Deregister", "catalog.deregister"
     has_size_limits = False
 
@@ -231,6 +233,7 @@ class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True,
     holders rely on the TTL.
     """
 
+    is_contested = False
     timer = ""  # the metric is about the requests of clients
 
     def apply(self, tx: Transaction) -> bool | Refused:
@@ -250,6 +253,7 @@ class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
     kind: str
     reason: str = ""
 
+    is_contested = True
     has_size_limits = False
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
