@@ -60,9 +60,9 @@ def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[A
     return [
         kind
         for module in modules
-        if module.__name__ != base.__module__
         for kind in vars(module).values()
         if isinstance(kind, type) and issubclass(kind, base) and kind.__module__ == module.__name__
+        if _tag(kind) != kind.__name__  # a base class has no tag of its own
     ]
 
 
