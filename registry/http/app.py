@@ -99,18 +99,15 @@ TABLES: tuple[Routes, ...] = (
 def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
     """Return the router, and the plugins that run around its handlers, if there are any."""
     router = Router(TABLES)
-    if agent.plugins is not None:
-        for table in agent.plugins.from_features("registry_endpoints", agent=agent):
-            router.include(table)
+    plugins = agent.plugins
+    for table in plugins.from_features("registry_endpoints", agent=agent):
+        router.include(table)
     router.include(openapi.routes_of(router))
     if serves_ui(agent.config):
         router.include(panels.pages_of(agent.config))
-    middleware = None
-    if (plugins := agent.plugins) is not None:
-        plugins.ui_panels()  # load the panels now instead of during the first page request
-        methods, around = plugins.auth_methods(), plugins.http_middleware()
-        middleware = PluginMiddleware(methods, around) if methods or around else None
-    return router, middleware
+    plugins.ui_panels()  # load the panels now instead of during the first page request
+    methods, around = plugins.auth_methods(), plugins.http_middleware()
+    return router, PluginMiddleware(methods, around) if methods or around else None
 
 
 def create_application(pipeline: RequestPipeline, head_limit: Limit) -> Starlette:
@@ -129,7 +126,7 @@ def application_routes(pipeline: RequestPipeline) -> list[routing.BaseRoute]:
     routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline)]
     if serves_ui(agent.config):
         routes.append(files.route_of(pipeline))
-    for given in agent.plugins.http_routes() if agent.plugins is not None else ():
+    for given in agent.plugins.http_routes():
         pattern = pattern_of(given.route)
         is_in_ui = serves_ui(agent.config) and pattern.startswith(ui_path(agent.config))
         if is_in_ui or (pattern != "/" and pipeline.router.find(pattern) is not None):

@@ -185,9 +185,8 @@ class RequestPipeline:
         """Use this router and these plugins from the next request on."""
         self.router = router
         self._middleware = middleware
-        plugins = self.agent.plugins
         #: Version of the plugins' contributions in use.
-        self.plugin_generation = plugins.generation if plugins is not None else 0
+        self.plugin_generation = self.agent.plugins.generation
         self._renew_kept()
 
     def configure(self, agent: AgentFacade) -> None:

@@ -120,7 +120,7 @@ class HttpServer:
         self.limit.maximum = agent.config.limits.http_max_conns_per_client
         self.request_pipeline.configure(agent)
         plugins = agent.plugins
-        if plugins is not None and plugins.generation != self.request_pipeline.plugin_generation:
+        if plugins.generation != self.request_pipeline.plugin_generation:
             self.request_pipeline.install(*build_routes(agent))
             self.application.router.routes = application_routes(self.request_pipeline)
         if self._tls is not None:

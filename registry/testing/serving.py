@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, cast
+from typing import Any
 
+from registry import builtins
 from registry.agent.facade import AgentFacade
 from registry.agent.process.listening import ListenAddress
 from registry.agent.protocols import Backend
@@ -15,6 +16,8 @@ from registry.errors import NotFound, Unavailable
 from registry.http.deadlines import Deadlines
 from registry.http.pipeline import RequestPipeline
 from registry.http.server import HttpServer
+from registry.plugins import Plugins
+from registry.plugins.record import BUILTIN
 from registry.server.rpc.calls import DatacenterServers
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
@@ -76,6 +79,15 @@ async def _nothing_changed() -> ReloadReport:
     return ReloadReport()
 
 
+def builtin_plugins() -> Plugins:
+    """Return the built-in features, without any installed plugin."""
+    builtins.register_state()
+    plugins = Plugins()
+    for name, plugin in builtins.load().items():
+        plugins.add(name, plugin, source=BUILTIN)
+    return plugins
+
+
 def make_facade(
     *,
     backend: Backend | None = None,
@@ -95,7 +107,7 @@ def make_facade(
         sync_local=more.pop("sync_local", _nothing),
         membership=more.pop("membership", None) or OneMember(),
         datacenters=more.pop("datacenters", None) or NoDatacenters(),
-        plugins=cast("Any", plugins),
+        plugins=plugins or builtin_plugins(),
         reload=more.pop("reload", _nothing_changed),
         leave=more.pop("leave", _nothing),
         **more,

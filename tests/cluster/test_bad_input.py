@@ -18,11 +18,11 @@ from typing import Any
 import pytest
 
 from registry.http import openapi
-from registry.http.app import TABLES
 from registry.http.operations import JSON_MEDIA, matches
 from registry.http.routing import Router
 from registry.testing.process import AgentProcess, wait_until
 from support.campaign import assert_in_time, size
+from support.endpoints import TABLES
 from support.seeds import seed_from
 
 ROUNDS = size(600, 20_000)

@@ -197,7 +197,7 @@ def _shown_plugins(agent: AgentFacade) -> dict[str, Any]:
     """
     section = agent.config.plugins
     unread = {name: shown_unread(given) for name, given in section.settings.items()}
-    in_force = agent.plugins.shown_settings() if agent.plugins is not None else {}
+    in_force = agent.plugins.shown_settings()
     return {**shown_config(section), "Settings": {**unread, **in_force}}
 
 

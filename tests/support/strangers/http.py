@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack
 
-from registry.http.app import TABLES
 from registry.testing.agent_cluster import loopback_address
+from support.endpoints import TABLES
 from support.strangers import HOLD_S, Stranger, Target, dial, drain, many, push
 
 GET = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"

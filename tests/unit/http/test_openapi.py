@@ -18,7 +18,6 @@ from openapi_spec_validator import validate
 import registry.http
 from registry import builtins
 from registry.http import openapi, pipeline
-from registry.http.app import TABLES
 from registry.http.operations import Operation, Parameter, Refusal, matches
 from registry.http.query_string import Parameters
 from registry.http.routing import RoutedPattern, Router
@@ -28,6 +27,7 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade
+from support.endpoints import TABLES
 from support.local_agent import make_local, make_sync
 from support.manual_clock import ManualClock
 

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.app import TABLES
 from registry.http.routing import Router, clean_path, is_printable, location
+from support.endpoints import TABLES
 
 
 async def handler(request: ApiRequest) -> ApiResponse:

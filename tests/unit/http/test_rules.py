@@ -14,7 +14,6 @@ from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.errors import NoLeader, NoPath, Overloaded
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
-from registry.http.app import TABLES
 from registry.http.params import DATACENTER
 from registry.http.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.routing import Router
@@ -24,6 +23,7 @@ from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import NoDatacenters, make_facade
+from support.endpoints import TABLES
 from support.wire import connect
 
 NAMESPACES = "Namespaces are a Consul Enterprise feature"

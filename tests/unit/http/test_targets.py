@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.app import TABLES
 from registry.http.params import DATACENTER
 from registry.http.queries import read_options
 from registry.state.base import Command
@@ -15,6 +14,7 @@ from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
+from support.endpoints import TABLES
 
 routes = Routes()
 

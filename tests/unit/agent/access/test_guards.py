@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 import pytest
 
 from registry.http.api import ApiRequest, Routes
-from registry.http.app import TABLES
 from registry.http.operations import EACH
 from support.closed_agent import LIMIT_S, ROOT, ClosedAgent, closed_agent
+from support.endpoints import TABLES
 
 REGISTER = "PUT /v1/agent/service/register"
 TOKENS = {"agent": ROOT, "agent_master": "secret-towel", "replication": "secret-copier"}

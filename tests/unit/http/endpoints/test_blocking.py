@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 import pytest
 
-from registry.http.app import TABLES
 from registry.http.params import INDEX
 from registry.http.routing import Router
 from registry.raft.messages import Entry, EntryKind
@@ -24,6 +23,7 @@ from registry.state.machine import encode_command
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
+from support.endpoints import TABLES
 from support.random_commands import NODE_IDS, RandomCommands, query_id, session_id
 from support.seeds import is_random, seed_from
 from support.state import START_MS

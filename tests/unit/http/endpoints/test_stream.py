@@ -16,7 +16,6 @@ import pytest
 
 from registry.errors import NoLeader
 from registry.event_stream import StreamEvent, read_events
-from registry.http.app import TABLES
 from registry.http.endpoints import stream
 from registry.raft.messages import Entry, EntryKind
 from registry.state import kv
@@ -31,6 +30,7 @@ from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade
 from registry.values.catalog import Service
+from support.endpoints import TABLES
 from support.mirror import Mirror
 from support.random_commands import RandomCommands
 from support.seeds import is_random, seed_from
