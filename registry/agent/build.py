@@ -102,9 +102,13 @@ class Resources:
         self.store: Store | None = None
         if config.server:
             self.store = open_store(config, self.data_dir, self.plugins)
-            identity = stored_identity(self.store)
-            stored = "" if identity is None else identity.server_id
-            self.node_id = server_id(stored, self.data_dir, config.node_id)
+            try:
+                identity = stored_identity(self.store)
+                stored = "" if identity is None else identity.server_id
+                self.node_id = server_id(stored, self.data_dir, config.node_id)
+            except BaseException:
+                self.store.close()
+                raise
         else:
             self.node_id = node_id(self.data_dir, config.node_id)
 

@@ -26,8 +26,11 @@ async def test_a_server_keeps_its_id_with_its_store(tmp_path: Path) -> None:
     first = await run_server(tmp_path)
     (tmp_path / "node-id").unlink()
     assert await run_server(tmp_path) == first
-    with pytest.raises(ConfigError, match=f"belongs to server {first}"):
+    with pytest.raises(ConfigError, match=f"belongs to server {first}") as refused:
         await run_server(tmp_path, "-node-id=11111111-2222-3333-4444-555555555555")
+    # The refused start has closed the store, although its traceback still refers to it.
+    assert await run_server(tmp_path) == first
+    del refused
     # A copied single server starts immediately, because it has no peers to confirm its state.
     copy = tmp_path.with_name(f"{tmp_path.name}-copy")
     shutil.copytree(tmp_path, copy)
