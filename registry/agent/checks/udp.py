@@ -6,27 +6,13 @@ The datagram contains the `body` of the definition.
 from __future__ import annotations
 
 import asyncio
+import socket
 
 from registry.agent.checks.tcp import dial_text, split_address
 from registry.config import check_types
 from registry.config.definitions import CheckDefinition
 from registry.hooks import CheckResult
 from registry.values.catalog import CRITICAL, PASSING
-
-
-class _Answer(asyncio.DatagramProtocol):
-    """Completes `came` on the first datagram, or with the error that the network reports."""
-
-    def __init__(self) -> None:
-        self.came: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    def datagram_received(self, data: bytes, address: object) -> None:
-        if not self.came.done():
-            self.came.set_result(None)
-
-    def error_received(self, problem: Exception) -> None:
-        if not self.came.done():
-            self.came.set_exception(problem)
 
 
 class UdpRunner:
@@ -39,15 +25,17 @@ class UdpRunner:
     async def run(self) -> CheckResult:
         self._is_sent = False
         try:
-            address = split_address(self._address)
             loop = asyncio.get_running_loop()
-            transport, answer = await loop.create_datagram_endpoint(_Answer, remote_addr=address)
-            try:
-                transport.sendto(self._body)
+            found = await loop.getaddrinfo(*split_address(self._address), type=socket.SOCK_DGRAM)
+            family, kind, protocol, _, address = found[0]
+            # Not `create_datagram_endpoint`: uvloop leaks its socket if it is cancelled, and does
+            # not send an empty datagram.
+            with socket.socket(family, kind, protocol) as sock:
+                sock.setblocking(False)
+                sock.connect(address)
+                sock.send(self._body)
                 self._is_sent = True
-                await answer.came
-            finally:
-                transport.close()
+                await loop.sock_recv(sock, 1)
         except (OSError, ValueError) as problem:
             return CheckResult(CRITICAL, dial_text(self._address, problem, "udp"))
         return self._success()

@@ -118,6 +118,7 @@ async def test_udp() -> None:
     transport.close()
     refused = f"dial udp {CLOSED}: connect: connection refused"
     assert await run(UDP=CLOSED, Body="x") == CheckResult("critical", refused)
+    assert await run(UDP=CLOSED) == CheckResult("critical", refused)
 
 
 async def _ping_server(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
