@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.agent.gossip.pools import Pools
 from registry.errors import (
     ConfigError,
     LocalProtocolError,
@@ -175,6 +176,14 @@ async def test_a_single_member_leaves_quickly() -> None:
     async with asyncio.timeout(3), member("alpha") as alpha:
         await alpha.pool.leave()
         await alpha.task
+
+
+async def test_an_agent_announces_its_leave_although_all_others_seem_failed() -> None:
+    async with pair() as (alpha, beta):
+        beta.task.cancel()
+        await alpha.until_sees("beta", MemberStatus.FAILED)
+        await Pools(alpha.pool, None, datacenter="dc1", ask_server_for_keys=None).leave()
+        await alpha.until_sees("alpha", MemberStatus.LEFT)
 
 
 async def test_a_silent_member_fails_and_can_be_removed() -> None:

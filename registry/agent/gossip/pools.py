@@ -230,7 +230,9 @@ def _has_member(pool: GossipPool, name: str) -> bool:
 
 
 def _has_others(pool: GossipPool) -> bool:
+    """Members that seem failed count too: perhaps this agent was too slow to hear them."""
     return any(
-        member.status is MemberStatus.ALIVE and member.name != pool.local_member().name
+        member.status in (MemberStatus.ALIVE, MemberStatus.FAILED)
+        and member.name != pool.local_member().name
         for member in pool.members()
     )

@@ -1,7 +1,7 @@
 """Leaves the pool in steps. Each step has a timeout, after which the next step begins anyway.
 
     gossip the leave intent ─> the SWIM layer announces the leave
-          ─> answer probes a while longer, until all nodes have heard of the leave ─> Left
+          ─> repeat the intent, and answer probes until all nodes have heard of the leave ─> Left
 
 Source: gossip.md, sections 5.8 and 8.3.
 """
@@ -56,6 +56,9 @@ class Leaving:
     def swim_left(self) -> None:
         """Go on: the SWIM layer has sent its announcement, or has no node to send it to."""
         if self._step is LeaveStep.DEAD:
+            # If this node has just refuted a suspicion, that has cancelled the first intent at
+            # members that had declared it dead. They would list it as failed.
+            self._intents.announce_leave()
             self._begin_step(LeaveStep.PROPAGATE, self._context.config.leave_propagate_delay_ms)
 
     def next_deadline_ms(self) -> int | None:

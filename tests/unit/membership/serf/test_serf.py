@@ -14,6 +14,7 @@ from registry.membership.interfaces import LogNotice
 from registry.membership.merge_rules import wan_merge_error
 from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.core import SerfCore
+from registry.membership.serf.member_table import MemberTable
 from registry.membership.serf.messages import (
     JoinIntent,
     KeyRequest,
@@ -305,6 +306,28 @@ def test_a_leave_intent_also_goes_to_members_that_seem_failed() -> None:
     alpha.core.node_left(structs.replace(BETA, state=NodeState.DEAD))
     alpha.core.leaving.begin()
     assert alpha.core.broadcasts(1400, 3) == [encode(LeaveIntent(1, "alpha"))]
+
+
+def test_a_member_that_refutes_while_it_leaves_counts_as_left() -> None:
+    leaver, other = Alpha(), MemberTable(recent_intent_timeout_ms=1000)
+
+    def gossip() -> None:
+        for data in leaver.core.broadcasts(1400, 3):
+            intent = decode(data)
+            assert isinstance(intent, LeaveIntent)
+            other.leave_intent("alpha", intent.l_time, 0)
+
+    member = leaver.core.local_member
+    other.joined(member)
+    other.gone("alpha", 0)  # a false alarm
+    leaver.core.leaving.begin()
+    gossip()
+    other.joined(member)  # the refutation
+    leaver.pass_time(5_000)
+    other.gone("alpha", 0)  # the leaver's own dead message
+    leaver.core.leaving.swim_left()
+    gossip()
+    assert [each.status for each in other] == [MemberStatus.LEFT]
 
 
 def test_no_leave_intent_is_sent_if_gossip_has_no_receiver() -> None:
