@@ -200,9 +200,13 @@ def run(arguments: argparse.Namespace) -> int:
         stop_signal=arguments.stop_signal,
         say=_say,
     )
+    ended = threading.Event()
     if not arguments.once:
         following = threading.Thread(
-            target=follow, args=(source, events, arguments.settle), name="follow", daemon=True
+            target=follow,
+            args=(source, events, arguments.settle, ended),
+            name="follow",
+            daemon=True,
         )
         following.start()
     try:
@@ -210,15 +214,17 @@ def run(arguments: argparse.Namespace) -> int:
     except OSError as problem:
         _say(f"{words[0]}: {problem.strerror or problem}")
         return NOT_FOUND if isinstance(problem, FileNotFoundError) else NOT_EXECUTABLE
+    finally:
+        ended.set()
 
 
-def follow(source: Source, events: Events, settle_s: float) -> None:
-    """Report each change once it is stable.
+def follow(source: Source, events: Events, settle_s: float, ended: threading.Event) -> None:
+    """Report each change once it is stable, until `ended` is set.
 
     Retry failed requests forever: meanwhile the program keeps its last configuration.
     """
     failures, reported = 0, ""
-    while True:
+    while not ended.is_set():
         try:
             response = source.get(wait_s=WAIT_S, known=True)
             if response.status == 200:
@@ -230,7 +236,7 @@ def follow(source: Source, events: Events, settle_s: float) -> None:
             if not isinstance(problem, Unusable):
                 failures += 1
                 is_outage = not isinstance(problem, ApiError) or problem.is_transient
-                time.sleep(retry_pause_s(failures, is_outage=is_outage))
+                ended.wait(retry_pause_s(failures, is_outage=is_outage))
             continue
         failures, reported = 0, ""
 

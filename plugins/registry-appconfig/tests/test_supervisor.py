@@ -213,7 +213,8 @@ def test_follow_reports_stable_changes(
     ]
     assert variables_of(source.get()) == {"A": "1"}
     events: Events = Events()
-    following = threading.Thread(target=follow, args=(source, events, 0.001), daemon=True)
+    ended = threading.Event()
+    following = threading.Thread(target=follow, args=(source, events, 0.001, ended), daemon=True)
     following.start()
     assert taken(events) == {"A": "3 4"}
     assert taken(events) == {"A": "5"}
@@ -237,6 +238,9 @@ def test_follow_reports_stable_changes(
     assert "profile=prod" in server.asked[0][0]
     wait_until(lambda: "Remote end" in "".join(_kept(capsys)), "what failed")
     assert "".join(_kept(capsys)).count("which does not exist") == 1
+    ended.set()
+    following.join(20)
+    assert not following.is_alive()
 
 
 _said: list[str] = []
