@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import math
 import signal
 from collections.abc import Callable, Generator, Iterator
 
@@ -97,6 +98,16 @@ def _loggers_left_as_found() -> Iterator[None]:
     before = (root.level, root.propagate, list(root.handlers))
     yield
     assert (root.level, root.propagate, list(root.handlers)) == before
+
+
+@pytest.fixture(autouse=True)
+def _reads_take_no_time(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In files that use a `ManualClock`, the real time of a read does not count either.
+
+    Otherwise a garbage collection moves the read to a thread, for which `settle` does not wait.
+    """
+    if hasattr(request.module, "ManualClock"):
+        monkeypatch.setattr("registry.server.reading.long_reads.FIRST_SLICE_S", math.inf)
 
 
 def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
