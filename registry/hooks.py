@@ -24,7 +24,15 @@ from __future__ import annotations
 import logging
 import re
 from argparse import ArgumentParser, Namespace
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol
 
@@ -241,6 +249,44 @@ class ServiceTransform(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     transform: Callable[[dict[str, Any], str], Mapping[str, Any]]
+
+
+class SourcedService(msgspec.Struct, frozen=True, kw_only=True):
+    """A service instance in the list of a `ServiceSource`, with the limits of any other service.
+
+    `status` and `output` appear as its check `_source:ID`. An empty `address` is that of the node.
+    """
+
+    name: str
+    id: str = ""  # "": the name
+    address: str = ""
+    port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    tags: tuple[str, ...] = ()
+    meta: dict[str, str] = {}
+    status: Literal["passing", "warning", "critical"] = "passing"
+    output: str = ""
+
+    @property
+    def service_id(self) -> str:
+        return self.id or self.name
+
+
+class ServiceSource(msgspec.Struct, frozen=True, kw_only=True):
+    """Lists services that this agent registers on its own node, and owns them.
+
+    `watch` is an async generator function. It receives the `PluginContext` and the services that
+    the source has now, also from before a restart. It yields the complete list, of 4,096 services
+    at most, whenever that may have changed, and continues when the agent has applied it. If it
+    returns, the last list stays. If it raises, the list stays too, and it is restarted like a
+    supervised task.
+
+    A service is removed when a list lacks it, and when the plugin is removed, disabled or loses its
+    settings. A service that is invalid, or whose id has another owner, is reported and skipped. A
+    file or an HTTP client can take an id from the source.
+    """
+
+    name: str
+    watch: Callable[[Any, Sequence[SourcedService]], AsyncIterator[Sequence[SourcedService]]]
 
 
 class Metric(msgspec.Struct, frozen=True, kw_only=True):
@@ -919,6 +965,17 @@ def registry_service_transforms() -> Iterable[ServiceTransform]:
     Called once at start, on every agent, before configuration files are read. `transform` runs in a
     worker thread of the plugin, when files are read and when a service is registered over HTTP. If
     the hook raises, this plugin's transforms are not available. Since 0.2.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_service_sources() -> Iterable[ServiceSource]:
+    """Return sources of services.
+
+    Called once at start, on every agent. `watch` runs on the plugin's own event loop, after
+    `registry_start`. With access control, the services are registered with the token for services
+    from files. If the hook raises, the services of this plugin's sources are removed. Since 0.3.
     """
     raise NotImplementedError
 

@@ -37,6 +37,7 @@ from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents
 from registry.agent.identity import node_id, server_id
 from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.orders import Orders
+from registry.agent.local.sourced import SourcedServices
 from registry.agent.local.state import LocalState
 from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
@@ -208,7 +209,7 @@ class AgentParts:
             lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
         )
         facts = agent_facts(lambda: facade.config, node_id, data_dir, metrics, resolver)
-        self.lifecycle = Lifecycle(self._plugins, facts)
+        self.lifecycle = Lifecycle(self._plugins, facts, SourcedServices(self.local))
         self.reloader = Reloader(
             resources.startup,
             facade,

@@ -19,6 +19,7 @@ from registry.plugins.applications import GuardedRoute
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.fields import answer_error
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
+from registry.plugins.service_sources import GuardedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
 from registry.plugins.shown_settings import shown_settings
 from registry.plugins.threads import CLOSE_LIMIT_S
@@ -335,6 +336,9 @@ class Plugins:
 
     def service_transforms(self) -> list[guards.GuardedTransform]:
         return cast("list[guards.GuardedTransform]", self._collect(hooks.ServiceTransform))
+
+    def service_sources(self) -> list[GuardedSource]:
+        return cast("list[GuardedSource]", self._collect(hooks.ServiceSource))
 
     def metrics_sinks(self) -> list[hooks.MetricsSink]:
         return self._collect(hooks.MetricsSink)

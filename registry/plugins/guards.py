@@ -47,6 +47,7 @@ from registry.hooks import (
     MetricsSink,
     PanelRequest,
     PlaceLost,
+    ServiceSource,
     ServiceTransform,
     StorageEngine,
     UiPanel,
@@ -59,6 +60,7 @@ from registry.plugins.join_providers import guard_provider
 from registry.plugins.login_guard import guard_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_guards import guard_key_service, without_error_text
+from registry.plugins.service_sources import guard_service_source
 from registry.tasks import shielded
 
 #: Time limit for reading one configuration file.
@@ -433,6 +435,7 @@ RULES: dict[type, HookRule] = {
     CheckType: HookRule("registry_check_types", guard_check_type, "{item.key}"),
     DefinitionSource: HookRule("registry_definition_sources", guard_source, "{item.suffix}"),
     ServiceTransform: HookRule("registry_service_transforms", guard_transform),
+    ServiceSource: HookRule("registry_service_sources", guard_service_source),
     MetricsSink: HookRule("registry_metrics_sinks", guard_metrics),
     WatchHandler: HookRule("registry_watch_handlers", guard_handler, "{item.key}"),
     ChangeSink: HookRule("registry_change_sinks", guard_sink),

@@ -18,6 +18,7 @@ from registry.plugins.applications import GuardedRoute
 from registry.plugins.collection import Plugins
 from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import PluginRecord
+from registry.plugins.service_sources import ServiceLists, SourceRunner
 from registry.plugins.supervisor import Supervisor
 from registry.private_files import make_private_directory, remove_tree
 from registry.values.recorder import Recorder
@@ -31,8 +32,9 @@ START_LIMIT_S = 10.0
 CHANGED_LIMIT_S = 10.0
 STOP_LIMIT_S = 5.0
 
-#: The lifecycle hooks. A plugin that has one of them gets a context.
 START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
+#: A plugin that has one of these hooks gets a context.
+_WITH_CONTEXT = (START, STOP, CHANGED, "registry_service_sources")
 
 
 class AgentFacts(msgspec.Struct, frozen=True):
@@ -108,19 +110,21 @@ class _Context:
 class Lifecycle:
     """Starts and stops the plugins of one agent, all at the same time."""
 
-    def __init__(self, plugins: Plugins, facts: AgentFacts) -> None:
+    def __init__(self, plugins: Plugins, facts: AgentFacts, services: ServiceLists) -> None:
         self._plugins = plugins
+        self._sources = SourceRunner(services)
         self._facts = facts
         self._started: dict[PluginRecord, _Context] = {}
         self._routes: set[GuardedRoute] = set()
 
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
-        records = [each for hook in (START, STOP, CHANGED) for each in self._plugins.records(hook)]
+        records = [each for hook in _WITH_CONTEXT for each in self._plugins.records(hook)]
         async with asyncio.TaskGroup() as group:
             for record in dict.fromkeys(records):
                 if record not in self._started and self._plugins.is_configured(record):
                     group.create_task(self._start(record))
+        await self._sources.update(self._plugins.service_sources(), self._started)
         await self._run_lifespans(set(self._plugins.http_routes()))
 
     async def settings_changed(self, names: set[str]) -> None:

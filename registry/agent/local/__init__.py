@@ -12,6 +12,7 @@ after a restart.
     persistence   keeps registrations in the data directory
     record_file   the file of these registrations
     check_states  keeps the states of checks there
+    sourced       follows the lists of the plugins' service sources
     reaper        removes services that stay critical
     anti_entropy  writes the records to the catalog
     orders        executes what operators requested on other agents

@@ -1,6 +1,6 @@
 """Stores registrations in the data directory, so that they survive a restart.
 
-The file `registrations` has the services and checks that were registered over HTTP (`record_file`).
+The file `registrations` has the services and checks that do not come from files (`record_file`).
 
 Only the agent's user can read the files, because definitions contain tokens and passwords.
 
@@ -22,6 +22,7 @@ import msgspec
 
 from registry.agent.clock import Clock, pause
 from registry.agent.local.record_file import EncodedRecords, RecordFile, encode_record
+from registry.agent.local.records import Listing
 from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.errors import DiskFull, StorageError
 from registry.tasks import wait_despite_cancellation
@@ -41,9 +42,10 @@ _REGISTRATIONS = "registrations"
 _SERVICES, _CHECKS = "services", "checks"
 
 
-class StoredService(msgspec.Struct, frozen=True, kw_only=True):
+class StoredService(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     service: ServiceDefinition
     client: str = ""
+    listing: Listing | None = None
 
 
 class StoredCheck(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,11 +9,23 @@ import msgspec
 
 from registry.agent.clock import ScheduledCall
 from registry.config.definitions import CheckDefinition, ServiceDefinition
-from registry.hooks import CheckRunner
+from registry.hooks import CheckRunner, SourcedService
 from registry.values.catalog import CRITICAL
 
 #: The source of a record.
-FROM_API, FROM_FILE = "api", "file"
+FROM_API, FROM_FILE, FROM_PLUGIN = "api", "file", "plugin"
+
+
+class Listing(msgspec.Struct, frozen=True):
+    """A service as the service source of a plugin lists it."""
+
+    source: str  # "PLUGIN/NAME"
+    service: SourcedService
+
+
+def listing_check_id(service_id: str) -> str:
+    """Return the id of the check that shows the status of a listed service."""
+    return f"_source:{service_id}"
 
 
 @dataclass(slots=True)
@@ -24,6 +36,7 @@ class LocalService:
     given: ServiceDefinition  # complete, as registered
     source: str
     client: str = ""  # the address of the client that registered it; "" for this machine
+    listing: Listing | None = None  # only from a plugin
 
 
 @dataclass(slots=True)
@@ -42,7 +55,7 @@ class LocalCheck:
     definition: CheckDefinition  # complete
     type_name: str
     source: str
-    runner: CheckRunner | None = None  # None: maintenance
+    runner: CheckRunner | None = None  # None: maintenance, or the status of a `Listing`
     status: str = CRITICAL
     output: str = ""
     service_name: str = ""

@@ -40,7 +40,15 @@ from registry.agent.local.preparing import (
     service_checks,
 )
 from registry.agent.local.reaper import reap
-from registry.agent.local.records import FROM_API, FROM_FILE, LocalCheck, LocalService
+from registry.agent.local.records import (
+    FROM_API,
+    FROM_FILE,
+    FROM_PLUGIN,
+    Listing,
+    LocalCheck,
+    LocalService,
+    listing_check_id,
+)
 from registry.agent.local.spellings import Spellings
 from registry.agent.protocols import Backend, RightsSource
 from registry.config.definition_rules import DefinitionRefused
@@ -190,7 +198,7 @@ class LocalState:
         # Stored services come before the files, because checks in files may belong to them. Stored
         # checks come last, because they may belong to services from files.
         for service in stored_services:
-            self._put_service(service.service, FROM_API, service.client)
+            self._put_stored(service)
         await self.apply_definitions(services, checks)
         overridden = [each.check.id for each in stored_checks if each.check.id in self.checks]
         for stored in stored_checks:
@@ -240,7 +248,7 @@ class LocalState:
 
     def token_of(self, record: LocalService | LocalCheck) -> str:
         """Return the token that writes a record to the catalog; "" if it has none of its own."""
-        if record.source == FROM_FILE and not record.definition.token:
+        if record.source != FROM_API and not record.definition.token:
             return self._tokens.config_file_service_registration
         return record.definition.token
 
@@ -285,6 +293,21 @@ class LocalState:
         await self._changes.submit(
             plan, definition.id or definition.name, *(each.id for each in sent)
         )
+
+    async def add_listed(
+        self, definition: ServiceDefinition, listing: Listing, authorize: _Authorize
+    ) -> None:
+        """Register a service of a service source. Raises like `add_service`."""
+        check_id = listing_check_id(definition.id)
+
+        def plan() -> LocalChange:
+            authorize()
+            if (check := self.check(check_id)) and check.source != FROM_PLUGIN:
+                raise Rejected(f"the id of its check {quote(check_id)} is in use")
+            (service,), _ = self._respelled([complete_service(definition)], ())
+            return LocalChange(service=StoredService(service=service, listing=listing))
+
+        await self._changes.submit(plan, definition.id, check_id)
 
     async def remove_service(
         self, service_id: str, token: str = "", authorize: _Authorize = _allow
@@ -431,7 +454,8 @@ class LocalState:
             if obsolete_services or obsolete_checks:
                 await self._persistence.save(encode_change(obsolete_services, obsolete_checks))
             for service_id in new_services:
-                self._put_service(all_services[service_id], FROM_FILE)
+                filed = all_services[service_id]
+                self._put_service(LocalService(filed, filed, FROM_FILE))
             for check in prepared:
                 self._put_check(check)
             for check_id in gone_checks:
@@ -453,20 +477,34 @@ class LocalState:
         if change.removed_service:
             self._drop_service(change.removed_service, change.token)  # with its checks
             return
-        if change.service is not None:
-            self._put_service(change.service.service, FROM_API, change.service.client)
         for check_id in change.removed_checks:
             self._drop_check(check_id, change.token)
+        if change.service is not None:
+            self._put_stored(change.service)
         for check in change.checks:
             self._put_check(check)
 
-    def _put_service(self, definition: ServiceDefinition, source: str, client: str = "") -> None:
-        service = LocalService(definition, definition, source, client)
+    def _put_stored(self, stored: StoredService) -> None:
+        definition, listing = stored.service, stored.listing
+        source = FROM_PLUGIN if listing else FROM_API
+        self._put_service(LocalService(definition, definition, source, stored.client, listing))
+        if listing is not None:
+            # The check is not stored, because it follows from the listing.
+            check_id, name = listing_check_id(definition.id), f"Status from {listing.source}"
+            shown = CheckDefinition(id=check_id, name=name, service_id=definition.id)
+            self._put_check(LocalCheck(shown, "source", FROM_PLUGIN))
+            output = _capped(listing.service.output, self._output_bytes_max(shown))
+            self._set_state(self.checks[check_id], listing.service.status, output)
+
+    def _put_service(self, service: LocalService) -> None:
+        definition = service.definition
         self.services[definition.id] = self.unsynced_services[definition.id] = service
         self.service_ids.add(definition.id)
         self.removed_services.discard(definition.id)
         for check in self.checks_of(definition.id):
-            if (check.service_name, check.service_tags) != (definition.name, definition.tags):
+            if check.source == FROM_PLUGIN and service.listing is None:
+                self._drop_check(check.check_id)  # the service has a new owner
+            elif (check.service_name, check.service_tags) != (definition.name, definition.tags):
                 check.service_name, check.service_tags = definition.name, definition.tags
                 self.mark_unsynced(check)
         self._changed("service", definition.id)
@@ -642,8 +680,8 @@ def _differences(records: _Records, defined: Mapping[str, object]) -> tuple[list
 
 
 def _stored_files(records: _Records, ids: Iterable[str]) -> dict[str, None]:
-    """Return which of these records were registered over HTTP, as files to remove."""
-    return {key: None for key in ids if key in records and records[key].source == FROM_API}
+    """Return which of these records are stored, as files to remove."""
+    return {key: None for key in ids if key in records and records[key].source != FROM_FILE}
 
 
 def _log_maintenance(change: str, service_id: str) -> None:

@@ -12,6 +12,9 @@ import httpx
 import msgspec
 import pytest
 
+from registry.agent.local.sourced import SourcedServices
+from registry.agent.local.state import LocalState
+from registry.config.values import AgentConfig
 from registry.hooks import PluginContext, hookimpl
 from registry.plugins import Plugins, lifecycle
 from registry.plugins.lifecycle import AgentFacts, Lifecycle
@@ -58,7 +61,7 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         data_dir=data_dir,
         recorder=NullRecorder(),
     )
-    return Lifecycle(plugins, facts)
+    return Lifecycle(plugins, facts, SourcedServices(LocalState(AgentConfig(), plugins.check_type)))
 
 
 @pytest.fixture

@@ -41,6 +41,7 @@ GOOD: Mapping[str, tuple[str, dict[str, Any]]] = {
     "registry_check_types": ("CheckType", {"key": "x", "type_name": "x", "create": _nothing}),
     "registry_definition_sources": ("DefinitionSource", {"suffix": ".x", "load": _nothing}),
     "registry_service_transforms": ("ServiceTransform", {"name": "x", "transform": _nothing}),
+    "registry_service_sources": ("ServiceSource", {"name": "x", "watch": _nothing}),
     "registry_metrics_sinks": ("MetricsSink", {"name": "x", "deliver": _nothing}),
     "registry_watch_handlers": ("WatchHandler", {"key": "x", "create": _nothing}),
     "registry_change_sinks": ("ChangeSink", {"name": "x", "deliver": _nothing}),

@@ -1,0 +1,111 @@
+"""Runs the service sources of plugins, and passes their lists to the agent."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Coroutine, Mapping, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from msgspec.structs import replace
+
+from registry.errors import RegistryError, StorageError
+from registry.hooks import PluginContext, ServiceSource, SourcedService
+from registry.plugins.fields import answer_error
+from registry.plugins.record import PluginRecord
+
+logger = logging.getLogger("registry.plugins")
+
+T = TypeVar("T")
+
+HOOK = "registry_service_sources"
+
+#: The longest list of one source.
+SERVICES_MAX = 4096
+
+#: Time limit for a plugin's event loop to start a source.
+START_LIMIT_S = 10.0
+
+
+class ServiceLists(Protocol):
+    """The services of this node by source. Call it on the agent's event loop."""
+
+    async def listed(self, source: str) -> list[SourcedService]: ...
+    async def replace(self, source: str, services: Sequence[SourcedService]) -> list[str]:
+        """Apply a new list. Returns a line for each skipped service. Raises `StorageError`."""
+        ...
+
+    async def keep_only(self, sources: Collection[str]) -> None:
+        """Remove the services of all other sources, and ignore their further lists."""
+        ...
+
+
+class GuardedSource(ServiceSource, frozen=True, kw_only=True):
+    """A plugin's source. Its `name` is "PLUGIN/NAME"."""
+
+    record: PluginRecord
+
+
+def guard_service_source(source: ServiceSource, record: PluginRecord, hook: str) -> GuardedSource:
+    return GuardedSource(name=f"{record.name}/{source.name}", watch=source.watch, record=record)
+
+
+class SourceRunner:
+    """Runs each source as a supervised task of its plugin. Create it on the agent's event loop."""
+
+    def __init__(self, lists: ServiceLists) -> None:
+        self._lists = lists
+        self._agent_loop = asyncio.get_running_loop()
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+
+    async def update(
+        self, sources: Sequence[GuardedSource], contexts: Mapping[PluginRecord, PluginContext]
+    ) -> None:
+        """Run these sources, if their plugins have started. Remove the services of all others."""
+        names = {source.name for source in sources}
+        for name in self._tasks.keys() - names:
+            if not (task := self._tasks.pop(name)).done():
+                task.get_loop().call_soon_threadsafe(task.cancel)
+        try:
+            await self._lists.keep_only(names)
+        except StorageError as error:
+            logger.error("cannot remove the services of former sources error=%s", error)
+        for source in sources:
+            if source.name not in self._tasks and source.record in contexts:
+                await self._start(source, contexts[source.record])
+
+    async def _start(self, source: GuardedSource, context: PluginContext) -> None:
+        async def start() -> None:
+            follow = partial(self._follow, source, context)
+            self._tasks[source.name] = context.tasks.supervise(follow, name=source.name)
+
+        try:
+            await source.record.call(HOOK, start, limit_s=START_LIMIT_S)
+        except RegistryError:
+            logger.warning("service source did not start source=%s", source.name)
+
+    async def _follow(self, source: GuardedSource, context: PluginContext) -> None:
+        """Runs on the plugin's event loop."""
+        current = await self._on_agent_loop(self._lists.listed(source.name))
+        async for services in source.watch(context, current):
+            await self._on_agent_loop(self._replace(source, _validated(services)))
+
+    async def _replace(self, source: GuardedSource, services: Sequence[SourcedService]) -> None:
+        if errors := await self._lists.replace(source.name, services):
+            source.record.failed(HOOK, f"{len(errors)} skipped, such as {errors[0]}")
+
+    async def _on_agent_loop(self, work: Coroutine[Any, Any, T]) -> T:
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._agent_loop))
+
+
+def _validated(services: object) -> list[SourcedService]:
+    """Return a copy that the plugin cannot change. Raises `TypeError` and `ValueError`."""
+    if not isinstance(services, list | tuple):
+        raise TypeError(f"gave {type(services).__name__}, expected a list of SourcedService")
+    if len(services) > SERVICES_MAX:
+        raise ValueError(f"gave {len(services)} services, at most {SERVICES_MAX}")
+    for service in services:
+        if error := answer_error(service, SourcedService):
+            raise TypeError(error)
+    return [replace(each, tags=tuple(each.tags), meta=dict(each.meta)) for each in services]

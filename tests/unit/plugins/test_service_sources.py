@@ -1,0 +1,138 @@
+"""Service sources own the services that they list."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from registry.hooks import PluginContext, ServiceSource, SourcedService, hookimpl
+from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.waiting import until
+
+WEB, DB = SourcedService(name="web", port=80), SourcedService(name="db", status="warning")
+
+
+class Source:
+    """Yields the lists that the test gives it, and raises what is no list."""
+
+    def __init__(self) -> None:
+        self.starts: list[Sequence[SourcedService]] = []
+
+    async def watch(self, context: PluginContext, current: Any) -> AsyncIterator[Any]:
+        self._loop, self._lists = asyncio.get_running_loop(), asyncio.Queue[Any]()
+        self.starts.append(current)
+        while not isinstance(given := await self._lists.get(), Exception):
+            yield given
+        raise given
+
+    async def give(self, services: object) -> None:
+        await until(lambda: self.starts)
+        self._loop.call_soon_threadsafe(self._lists.put_nowait, services)
+
+    @hookimpl
+    def registry_service_sources(self) -> list[ServiceSource]:
+        return [ServiceSource(name="list", watch=self.watch)]
+
+
+class Settings(msgspec.Struct):
+    url: str
+
+
+class SourceWithSettings(Source):
+    @hookimpl
+    def registry_settings(self) -> type[Settings]:
+        return Settings
+
+
+async def shows(agent: InProcessAgent, **expected: str) -> None:
+    """Wait until the catalog has these services, each with the statuses of its checks."""
+
+    async def is_shown() -> bool:
+        if (listing := await agent.http.get("/v1/catalog/services")).is_error:
+            return False  # no leader yet
+        names = listing.json().keys() - {"consul"}
+        found = {name: (await agent.http.get(f"/v1/health/checks/{name}")).json() for name in names}
+        statuses = {name: " ".join(each["Status"] for each in found[name]) for name in names}
+        return statuses == expected
+
+    await until(is_shown, str(expected))
+
+
+async def test_registry_service_sources() -> None:
+    source = Source()
+    async with agent_in_process({"mine": source}) as agent:
+        await source.give([WEB, DB])
+        await shows(agent, web="passing", db="warning")
+        await source.give([SourcedService(name="web", status="critical", output="it is down")])
+        await shows(agent, web="critical")
+        (check,) = (await agent.http.get("/v1/health/checks/web")).json()
+        assert (check["CheckID"], check["Output"]) == ("_source:web", "it is down")
+        assert agent.report("mine")["Errors"] == []
+
+
+async def test_a_source_cannot_take_or_remove_the_services_of_others() -> None:
+    mine, other = Source(), Source()
+    async with agent_in_process({"mine": mine, "other": other}) as agent:
+        await agent.http.put("/v1/agent/service/register", json={"Name": "web"})
+        await other.give([DB])
+        await shows(agent, web="", db="warning")
+        taken = [SourcedService(name="mine", id=each) for each in ("WEB", "db", "consul", "free")]
+        await mine.give([*taken, SourcedService(name="invalid", meta={"a b": ""})])
+        await shows(agent, web="", db="warning", mine="passing")
+        await until(lambda: agent.report("mine")["Errors"])
+        assert agent.report("mine")["Errors"] == [
+            'registry_service_sources: 4 skipped, such as service "WEB": this id is in use'
+        ]
+        await agent.http.put("/v1/agent/service/register", json={"Name": "db"})
+        await other.give([SourcedService(name="other")])
+        await mine.give([])
+        await shows(agent, web="", db="", other="passing")
+
+
+@pytest.mark.parametrize("failure", [OSError("no answer"), None, [WEB, "db"], [DB] * 4097])
+async def test_a_failing_source_keeps_its_list(
+    failure: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.plugins.supervisor.PAUSE_S_FIRST", 0.001)
+    source = Source()
+    async with agent_in_process({"mine": source}) as agent:
+        await source.give([WEB])
+        await source.give(failure)
+        await until(lambda: len(source.starts) == 2)
+        assert source.starts == [[], [WEB]]
+        await shows(agent, web="passing")
+        assert agent.report("mine")["ErrorCount"] == 1
+
+
+async def test_the_services_go_with_the_settings() -> None:
+    source = SourceWithSettings()
+    async with agent_in_process({"mine": source}) as agent:
+        for _ in range(2):
+            agent.write_config("mine.json", {"plugins": {"settings": {"mine": {"url": "u"}}}})
+            await agent.http.put("/v1/agent/reload")
+            await source.give([WEB])
+            await shows(agent, web="passing")
+            source.starts.clear()
+            agent.write_config("mine.json", {})
+            await agent.http.put("/v1/agent/reload")
+            await shows(agent)
+
+
+@pytest.mark.slow
+async def test_a_restart_keeps_the_list_unless_the_plugin_is_gone(tmp_path: Path) -> None:
+    def started(**plugins: Source) -> AbstractAsyncContextManager[InProcessAgent]:
+        return agent_in_process(plugins, arguments=("-server", "-bootstrap"), data_dir=tmp_path)
+
+    async with started(mine=(mine := Source()), other=(other := Source())) as agent:
+        await mine.give([WEB])
+        await other.give([DB])
+        await shows(agent, web="passing", db="warning")
+    async with started(other=(other := Source())) as agent:
+        await shows(agent, db="warning")
+        await until(lambda: other.starts == [[DB]])
