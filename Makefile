@@ -113,7 +113,7 @@ format: $(VENV)/.test  ## rewrite the sources in the house style
 bench: $(VENV)/.run  ## speed and growth, with a picture in build/bench; VS=consul measures yours, too
 	PYTHONPATH=tests $(BIN)/python -m support.bench $(if $(VS),--vs '$(VS)') $(BENCH_ARGS)
 
-screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and the README's in examples/ui
+screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and the documents' in examples/ui
 	$(BIN)/python -m pytest tests/browser/test_pages.py
 	mkdir -p examples/ui
 	cp build/screenshots/overview-light.png examples/ui/overview.png

@@ -9,6 +9,7 @@ import pytest
 
 from registry import hooks
 from registry.cli.main import main
+from registry.client import ApiError
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
 
@@ -48,6 +49,16 @@ def test_the_first_example_works(registry_agent: StartAgent, tmp_path: Path) -> 
         return any("up for" in each["Output"] for each in found)
 
     wait_until(has_run, "a run of the check")
+
+
+def test_the_plugin_of_the_first_page_works(registry_agent: StartAgent, tmp_path: Path) -> None:
+    page = (PLUGINS.parent / "README.md").read_text()
+    (code,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    (tmp_path / "ports.py").write_text(code)
+    client = registry_agent(arguments=("-dev", f"-plugin-dir={tmp_path}")).client
+    assert client.put("/v1/kv/ports/web", body=b"80").json() is True
+    with pytest.raises(ApiError, match="ports/web must be a number"):
+        client.put("/v1/kv/ports/web", body=b"http")
 
 
 def test_the_example_of_a_log_engine_works(registry_agent: StartAgent, tmp_path: Path) -> None:
