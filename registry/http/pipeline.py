@@ -165,10 +165,6 @@ class RequestPipeline:
     ) -> None:
         self.agent = agent
         self._interceptors = interceptors
-        #: Returns the finished response. Errors of handlers become responses, too.
-        self.answer: Answer = self._apply_rules
-        for interceptor in reversed(interceptors):
-            self.answer = partial(self._intercept, interceptor, self.answer)
         self._kept: KeptAnswers | None = None
         self.cache = AnswerCache()
         self._shared = SingleFlight()
@@ -239,6 +235,13 @@ class RequestPipeline:
         if self._kept is None or logger.isEnabledFor(logging.DEBUG):
             return None
         return self._kept.repeat(packet, round_began_s)
+
+    async def answer(self, incoming: IncomingRequest) -> ApiResponse:
+        """Return the finished response. Errors of handlers become responses, too."""
+        call_next: Answer = self._apply_rules
+        for interceptor in reversed(self._interceptors):
+            call_next = partial(self._intercept, interceptor, call_next)
+        return await call_next(incoming)
 
     async def _intercept(
         self, interceptor: Interceptor, call_next: Answer, incoming: IncomingRequest
