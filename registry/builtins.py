@@ -37,6 +37,8 @@ FEATURES: list[str] = [
     "exec",
     "jwt",
     "kubernetes",
+    "mesh",
+    "queries",
 ]
 
 

@@ -296,7 +296,7 @@ class ServerRole(AgentRole):
             raise
         self.backend, self.datacenters = self.server, self.server.datacenters
         self.pools.member_changes.subscribe(self.server.member_changed)
-        ServerGauges(self.server, metrics)
+        ServerGauges(self.server, metrics, plugins.from_features("registry_state_gauges"))
         self._plugins = plugins
 
     async def run(self) -> None:

@@ -37,9 +37,9 @@ from registry.config.key_table import kind_of
 from registry.config.mistakes import KeyProblem
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckField, CheckType
-from registry.state.mesh.settings import SETTINGS
 from registry.values.api_names import spelled
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
+from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.watch_views import WATCH_TYPES
 
 #: Members that files also accept without underscores, and those that HTTP also accepts with them.
@@ -184,9 +184,11 @@ def _record(struct: type[Struct]) -> ObjectKind:
 
 def _mesh(name: str) -> ValueKind:
     """Return a kind of mesh setting. Objects are stored and returned in the spelling of the API."""
-    if name not in SETTINGS:
+    if name not in PROXY_SETTINGS:
         return {"text": "string", "any": "open"}.get(name, name)
-    kinds = {each.name: each.as_type(_mesh, ListKind, lambda _: "open") for each in SETTINGS[name]}
+    kinds = {
+        each.name: each.as_type(_mesh, ListKind, lambda _: "open") for each in PROXY_SETTINGS[name]
+    }
     if name == "Expose":
         kinds["Port"] = "int"  # only agents accept it
     members = [ObjectMember(key, kinds[key], (key.lower(),), (key.lower(),), key) for key in kinds]

@@ -19,7 +19,6 @@ from registry.config.definitions import CheckDefinition, ServiceDefinition
 from registry.config.findings import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, TooLarge
-from registry.state.mesh.proxy_rules import mesh_error
 from registry.values import limits
 from registry.values.catalog import (
     PORT_MAX,
@@ -29,6 +28,7 @@ from registry.values.catalog import (
     weights_error,
 )
 from registry.values.durations import SECOND, format_duration
+from registry.values.proxy_rules import mesh_error
 
 DNS_LABEL_LENGTH_MAX = 63
 CHECK_INTERVAL_NS_MIN = SECOND

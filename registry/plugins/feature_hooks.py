@@ -50,3 +50,21 @@ def registry_http_interceptors(agent: Any) -> Iterable[Any]:
     Called once, when the HTTP server of the agent, an `AgentFacade`, is created.
     """
     raise NotImplementedError
+
+
+@hookspec
+def registry_instance_lookups() -> Iterable[tuple[str, Any]]:
+    """Return ways to find service instances by a name, for front ends such as DNS.
+
+    Each is a kind of name, such as "query", with a `registry.agent.lookups.InstanceLookup`.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_state_gauges() -> Iterable[Any]:
+    """Return measures of the state (`registry.agent.telemetry.server_gauges.MeasureState`).
+
+    Called once, on servers. The functions run when metrics are read and the state has changed.
+    """
+    raise NotImplementedError

@@ -379,7 +379,9 @@ def _reads(core: _Core, gate: Gate | None) -> tuple[Reads, ReplicatedState]:
         other_gates=core.other_gates,
         has_own_checks=core.host.has_own_checks,
     )
-    return reads, ReplicatedState(core.machine, reads.admit, core.proposer.propose)
+    return reads, ReplicatedState(
+        core.machine, reads.admit, core.proposer.propose, core.datacenters
+    )
 
 
 def _write_preparation(core: _Core, more: Preparations) -> WritePreparation:
@@ -452,7 +454,7 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
     return {
         **DISABLED,
         **of_cluster.handlers(),
-        **DatacenterHandlers(state, core.datacenters, core.host.gossip).handlers(),
+        **DatacenterHandlers(core.datacenters, core.host.gossip).handlers(),
         **UsageHandlers(driver, members, peers, core.host.observer).handlers(),
         **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
         LeavingCall: core.departure.answer,

@@ -11,7 +11,7 @@ from registry.hooks import ChangeSink, ExternalLog, KvValidator, LoginType
 from registry.raft.messages import Configuration
 from registry.server.access.observer import RightsObserver
 from registry.server.change_feed import RowView
-from registry.server.datacenters import WanPool
+from registry.server.datacenters import DatacenterClients, WanPool
 from registry.server.members import MemberPool
 from registry.server.rpc.calls import Call, KeysCall
 from registry.state.base import Command, ReadOptions
@@ -84,6 +84,8 @@ class ReplicatedState:
     admit: Callable[[ReadOptions], Awaitable[object]]
     #: Returns the result of a command once it is applied. Raises `NotLeader`.
     propose: Callable[[Command], Coroutine[Any, Any, Any]]
+    #: Reaches the states of other datacenters, which do check tokens.
+    datacenters: DatacenterClients
 
 
 #: The function that answers each type of call, after the caller's token was checked.

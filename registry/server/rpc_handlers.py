@@ -14,8 +14,7 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from registry.acl.filtering import Filtered
-from registry.errors import NoPath, NotLeader, PermissionDenied, Rejected, Unavailable
+from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
 from registry.server.acl.replication import AclReplication
@@ -29,13 +28,10 @@ from registry.server.readiness import ReadinessProbe
 from registry.server.rpc import calls
 from registry.server.rpc.calls import CallHandlers
 from registry.server.rpc.peers import Peers
-from registry.state.access.prepared import without_token
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 from registry.state.operator import AutopilotSettings
-from registry.state.prepared import Execution, RunQuery, resolve
 from registry.values.acl import AclReplicationStatus
-from registry.values.prepared_query import PreparedQuery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,14 +158,12 @@ class ClusterHandlers:
 class DatacenterHandlers:
     """The calls that reach beyond the servers of this datacenter: to others, or to all agents."""
 
-    state: ReplicatedState
     datacenters: DatacenterClients
     gossip: Gossip
 
     def handlers(self) -> CallHandlers:
         return {
             calls.RelayCall: self.relay,
-            calls.FailoverCall: self.fail_over,
             calls.DatacentersCall: lambda call: self.datacenters.known(),
             calls.FireCall: self.fire,
             calls.KeysCall: self.gossip.change_keys,
@@ -180,23 +174,6 @@ class DatacenterHandlers:
         if call.relayed.startswith("raft"):
             raise PermissionDenied
         return await self.datacenters.relay(call)
-
-    async def fail_over(self, call: calls.FailoverCall) -> Execution:
-        await self.state.admit(ReadOptions())
-        query = resolve(self.state.machine.reader, call.query.name, call.query.segment)
-        there = self.datacenters.path(call.datacenter)
-        if not isinstance(query, PreparedQuery) or there is None:
-            raise NoPath
-        failover = query.service.failover
-        others = [each.name for each in await self.datacenters.known()][1:]
-        named = map(str.lower, failover.named_datacenters())
-        if call.datacenter not in (*others[: failover.nearest_n], *named):
-            raise PermissionDenied
-        run = RunQuery(query=without_token(query), connect=call.query.connect)
-        options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
-        result = await there.read(run, options, query.token)
-        found: Execution = result.value
-        return msgspec.structs.replace(found, is_filtered=result.filtered is Filtered.YES)
 
     async def fire(self, call: calls.FireCall) -> None:
         self.gossip.fire(call.name, call.payload)

@@ -27,7 +27,6 @@ from registry.state import (
     locks,
     operator,
     plugin_store,
-    prepared,
     recent_queries,
     search,
     sessions,
@@ -54,7 +53,6 @@ from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.catalog.status_changes import StatusChanges
 from registry.state.changes import ChangeJournal
-from registry.state.mesh import entries as config_entries
 from registry.state.recent import RecentChanges
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
@@ -79,9 +77,7 @@ SCHEMA: Final = Schema(
     catalog_queries,
     health,
     summaries,
-    prepared,
     coordinates,
-    config_entries,
     operator,
     authority,
     orders,

@@ -2,6 +2,7 @@
 
 from mutations.rule import Rule, Seed
 from registry.features.dns.records import is_critical
+from registry.features.mesh import entries
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
 from registry.server.reading.reads import Reads, is_fresh_enough
@@ -11,7 +12,6 @@ from registry.state.catalog.commands import set_check
 from registry.state.catalog.lookup import instances_index
 from registry.state.catalog.queries import NodeServices
 from registry.state.machine import StateMachine
-from registry.state.mesh import entries
 from registry.state.txn import Txn
 
 _CALM = "--servers 1 --engine raft --faults transfer"

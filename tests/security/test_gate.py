@@ -13,6 +13,7 @@ import pytest
 import pytest_asyncio
 
 from registry.errors import PermissionDenied
+from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
 from registry.server.access import gate
 from registry.server.reading import long_reads
@@ -23,7 +24,6 @@ from registry.state.base import Command, Query, ReadOptions, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvGet, KvReap, KvRelease, KvSet
 from registry.state.level import RaiseLevel
-from registry.state.prepared import ExecuteQuery
 from registry.values.catalog import Service
 from registry.values.gossip_keys import KeyOperation
 from support.guarded import ACL, ROOT, Guarded, guarded_agent, rules

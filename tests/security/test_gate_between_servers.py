@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from registry.errors import PermissionDenied
-from registry.server.rpc.calls import FailoverCall, RemoveCall
-from registry.state.prepared import ExecuteQuery
+from registry.features.queries.execution import FailoverCall
+from registry.features.queries.state import ExecuteQuery
+from registry.server.rpc.calls import RemoveCall
 from registry.testing.ports import free_ports
 from registry.testing.process import PORT_NAMES
 from support.guarded import ROOT, Guarded, guarded_agent

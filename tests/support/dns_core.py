@@ -20,27 +20,56 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
-from registry.agent.prepared_queries import QueryResult
+from registry.agent.lookups import InstanceLookup, LookupResult
 from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoPath
 from registry.features.dns.records import AnswerRecord, Record
 from registry.features.dns.resolver import (
     Choose,
+    Find,
     Question,
     Read,
     Recurse,
     Reply,
-    RunPreparedQuery,
     Step,
     resolve,
 )
 from registry.features.dns.rules import Rules
-from registry.state.base import ReadResult
+from registry.features.mesh import plugin as mesh
+from registry.features.queries import plugin as queries
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import InstanceHealth
 from support.state import Replica
 
 #: The time of all questions. It becomes the SOA serial number, so it must be easy to recognize.
 NOW_S = 1_700_000_000
+
+
+_LOOKUPS: dict[str, InstanceLookup] = dict(
+    mesh.registry_instance_lookups() + queries.registry_instance_lookups()
+)
+
+
+@dataclass(slots=True)
+class _Agent:
+    """The part of an `AgentFacade` that lookups without failover use."""
+
+    replica: Replica
+    datacenter: str
+    node_name: str = "n1"
+
+    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
+        return ReadResult(index=1, value=self.replica.ask(query))
+
+
+def _find(step: Find, agent: Any) -> LookupResult:
+    """Run a lookup without an event loop, because its reads never wait."""
+    try:
+        next(_LOOKUPS[step.kind](agent, step.request, ReadOptions()).__await__())
+    except StopIteration as end:
+        found: LookupResult = end.value
+        return found
+    raise AssertionError("the lookup waits")
 
 
 @dataclass(slots=True)
@@ -87,11 +116,9 @@ class DnsCore:
         if step.datacenter not in ("", "dc1") and step.datacenter not in self.elsewhere:
             raise NoPath
         replica = self.elsewhere.get(step.datacenter, self.replica)
-        value = replica.ask(step.query)
-        if isinstance(step, RunPreparedQuery):
-            return QueryResult(ReadResult(index=1, value=value), step.datacenter or "dc1")
-        assert isinstance(step, Read)
-        return value
+        if isinstance(step, Read):
+            return replica.ask(step.query)
+        return _find(step, _Agent(replica, step.datacenter or "dc1"))
 
     def _choose(self, step: Choose) -> list[InstanceHealth]:
         assert len(step.instances) == len(step.places)

@@ -16,12 +16,12 @@ import msgspec
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
+from registry.features.queries.state import CreateQuery
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvDeleteTree, KvSet
-from registry.state.prepared import CreateQuery
 from registry.state.sessions import SessionCreate
 from registry.values.catalog import Check, Service
-from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.state import Replica
 
 T = TypeVar("T")

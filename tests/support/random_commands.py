@@ -14,6 +14,14 @@ from typing import Any, Final
 
 import msgspec
 
+from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
+from registry.features.queries.definitions import (
+    PREFIX_TEMPLATE,
+    PreparedQuery,
+    ServiceQuery,
+    Template,
+)
+from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuery
 from registry.state.access.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import Command
@@ -41,10 +49,8 @@ from registry.state.kv import (
 )
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import KvLock, KvUnlock
-from registry.state.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.state.plugin_store import StoreWrite
-from registry.state.prepared import CreateQuery, DeleteQuery, UpdateQuery
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import (
@@ -57,7 +63,6 @@ from registry.state.txn import (
 )
 from registry.values.catalog import Check, Node, Service
 from registry.values.coordinates import Coordinate
-from registry.values.prepared_query import PREFIX_TEMPLATE, PreparedQuery, ServiceQuery, Template
 
 NODE_IDS: Final = (
     "aa000000-0000-4000-8000-000000000001",

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
@@ -14,24 +15,33 @@ from registry.server.members import server_of
 from registry.server.reading.long_reads import read_on_snapshot
 from registry.server.rpc.calls import ClusterHealth, HealthCall
 from registry.server.server import Server
-from registry.state.catalog.queries import CountUsage, Usage
+from registry.state.catalog.queries import CountUsage
 from registry.state.kv import ENTRIES as KV_ENTRIES
-from registry.state.mesh.entries import ENTRIES as CONFIG_ENTRIES
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values.members import MemberStatus
 
 
+class StateGauge(NamedTuple):
+    name: str
+    value: float
+    labels: Mapping[str, str] = {}
+
+
+#: Measures a snapshot of the state, in the background.
+MeasureState = Callable[[Reader], Iterable[StateGauge]]
+
+
 class ServerGauges:
     """Adds its collectors to the metrics."""
 
-    def __init__(self, server: Server, metrics: Metrics) -> None:
+    def __init__(self, server: Server, metrics: Metrics, measures: Sequence[MeasureState]) -> None:
         self._server, self._metrics = server, metrics
+        self._measures = (_count_state, *measures)
         self._datacenter = server.settings.facts.datacenter
         #: The last answer of a leader to this follower, with the id of that leader.
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
-        self._entry_kinds: set[str] = set()
         metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
         metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
 
@@ -87,30 +97,27 @@ class ServerGauges:
         metrics.gauge("members.clients", len(alive) - servers, datacenter=self._datacenter)
 
     async def _count(self) -> None:
-        machine, gauge = self._server.machine, self._metrics.gauge
+        machine = self._server.machine
         if (index := machine.applied_index) == self._counted_index:
             return
         try:
-            usage, keys, entries = await read_on_snapshot(machine.snapshot(), _count_state)
+            gauges = await read_on_snapshot(machine.snapshot(), self._measure)
         except StorageError as error:
             self._server.reads.failures.publish(error)
             return
         self._counted_index = index
-        for name, value in (
-            ("nodes", usage.nodes),
-            ("services", usage.services),
-            ("service_instances", usage.instances),
-            ("billable_service_instances", usage.billable),
-            ("kv_entries", keys),
-        ):
-            gauge(f"state.{name}", value, datacenter=self._datacenter)
-        self._entry_kinds.update(entries)  # the last entry of a kind may be gone
-        for kind in self._entry_kinds:
-            gauge("state.config_entries", entries[kind], datacenter=self._datacenter, kind=kind)
+        for name, value, labels in gauges:
+            self._metrics.gauge(name, value, datacenter=self._datacenter, **labels)
+
+    def _measure(self, reader: Reader) -> list[StateGauge]:
+        return [gauge for measure in self._measures for gauge in measure(reader)]
 
 
-def _count_state(reader: Reader) -> tuple[Usage, int, Counter[str]]:
-    """Return the size of the catalog, the number of keys, and the configuration entries by kind."""
-    keys = sum(1 for _ in rows_under(reader, KV_ENTRIES))
-    entries = Counter(entry.kind for entry in CONFIG_ENTRIES.scan(reader))
-    return CountUsage().run(reader)[1], keys, entries
+def _count_state(reader: Reader) -> Iterator[StateGauge]:
+    """The size of the catalog, and the number of keys."""
+    _, usage = CountUsage().run(reader)
+    yield StateGauge("state.nodes", usage.nodes)
+    yield StateGauge("state.services", usage.services)
+    yield StateGauge("state.service_instances", usage.instances)
+    yield StateGauge("state.billable_service_instances", usage.billable)
+    yield StateGauge("state.kv_entries", sum(1 for _ in rows_under(reader, KV_ENTRIES)))

@@ -20,8 +20,8 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
-from registry.agent import prepared_queries
 from registry.agent.facade import AgentFacade
+from registry.agent.lookups import InstanceLookup, LookupResult
 from registry.errors import ConfigError, NoPath, RegistryError, Unavailable
 from registry.features.dns import messages, recursors
 from registry.features.dns.messages import DnsRequest, encode_error
@@ -40,7 +40,7 @@ from registry.hooks import DnsAnswer, DnsFilter, DnsQuestion
 from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.shares import Budget, current_caller
-from registry.state.base import ReadOptions
+from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.health import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
 
@@ -81,6 +81,11 @@ class Answerer:
         given = agent.config.dns_config
         self.agent, self.rules = agent, rules
         self._filters: Sequence[DnsFilter] = filters
+        self._lookups: dict[str, InstanceLookup] = dict(
+            agent.plugins.from_features("registry_instance_lookups")
+            if agent.plugins is not None
+            else ()
+        )
         self._options = ReadOptions(
             mode="stale" if given.allow_stale else "default",
             max_stale_ms=given.max_stale_ns // MILLISECOND if given.allow_stale else None,
@@ -184,14 +189,18 @@ class Answerer:
             raise NoPath
         async with asyncio.timeout(LIMIT_S):
             if isinstance(step, Read):
-                meta = await agent.read(step.query, self._options)
-                result = meta.value
-            else:
-                result = await prepared_queries.execute(agent, step.query, self._options)
-                meta = result.meta
-        if meta.mode == "stale" and meta.last_contact_ms > STALE_MS:
+                read = await agent.read(step.query, self._options)
+                self._count_stale(read)
+                return read.value
+            if (lookup := self._lookups.get(step.kind)) is None:  # its feature is disabled
+                return LookupResult()
+            found = await lookup(agent, step.request, self._options)
+            self._count_stale(found.read)
+            return found
+
+    def _count_stale(self, read: ReadResult | None) -> None:
+        if read is not None and read.mode == "stale" and read.last_contact_ms > STALE_MS:
             self.agent.metrics.count("dns.stale_queries")
-        return result
 
     async def _apply_filters(self, step: Choose) -> list[InstanceHealth]:
         """Return the instances that all plugin filters keep. Filters run one after another."""

@@ -9,15 +9,13 @@ from registry.state.access import any_token, unfiltered
 from registry.state.access.catalog import may_read_node, may_read_service
 from registry.state.base import Query, max_index
 from registry.state.catalog.records import NODES, SERVICES, fold
-from registry.state.prepared import QUERIES
 from registry.storage.store import Reader
 
 
 class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
-    """Whether the name of a "node" or "query" ends with `.name`, or an "address" is in a network.
+    """Whether the name of a "node" ends with `.name`, or an "address" is in a network.
 
-    A template counts if it expects dots, because its names cannot be listed. The query scans a
-    table, but only negative answers need it.
+    The query scans a table, but only negative answers need it.
     """
 
     kind: str
@@ -34,12 +32,6 @@ class HasNamesBelow(Query, tag="names-below", frozen=True, kw_only=True):
         if self.kind == "node":
             nodes = (each for each in NODES.scan(reader) if fold(each.node).endswith(ending))
             found = any(may_read_node(rights, each) for each in nodes)
-        elif self.kind == "query":
-            found = any(
-                fold(each.name).endswith(ending)
-                or (each.template.type and ("." in each.name or "\\." in each.template.regexp))
-                for each in QUERIES.scan(reader)
-            )
         else:
             found = any(
                 self._holds(each.address) and may_read_node(rights, each)

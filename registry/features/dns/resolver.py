@@ -3,7 +3,7 @@
 `resolve` is a generator. The caller performs each step and sends the result back:
 
 - `Read`: the value of a query on the state
-- `RunPreparedQuery`: the result of a prepared query
+- `Find`: the instances that another feature finds for a name
 - `Recurse`: the records that a recursor returns for a name outside our domains
 - `Choose`: the instances that the plugin filters keep
 
@@ -30,8 +30,8 @@ from dns.name import Name
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from registry.agent.prepared_queries import QueryResult
-from registry.errors import NoPath, Rejected, Unavailable
+from registry.agent.lookups import LookupRequest, LookupResult
+from registry.errors import NoPath
 from registry.features.dns import records
 from registry.features.dns.names import (
     Lookup,
@@ -45,7 +45,7 @@ from registry.features.dns.names import (
 from registry.features.dns.names_below import HasNamesBelow
 from registry.features.dns.records import AnswerRecord, InstanceAddress, NameLabels, Record
 from registry.features.dns.rules import Rules, ttl_seconds
-from registry.state.base import Query, Refused
+from registry.state.base import Query
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.queries import (
     AddressOwners,
@@ -53,10 +53,7 @@ from registry.state.catalog.queries import (
     NodeServices,
     NodeServicesResult,
 )
-from registry.state.mesh.entries import IngressHealth
-from registry.state.prepared import ExecuteQuery, Execution
 from registry.values.catalog import SERVERS_SERVICE_ID, Node
-from registry.values.durations import parse_duration
 
 #: Most name servers in an NS answer.
 NAME_SERVERS_MAX = 3
@@ -99,10 +96,11 @@ class Read:
 
 
 @dataclass(frozen=True, slots=True)
-class RunPreparedQuery:
-    """Step: run a prepared query, with its failover to other datacenters. Result: `QueryResult`."""
+class Find:
+    """Step: run the lookup of a kind of name, such as "query". Result: `LookupResult`."""
 
-    query: ExecuteQuery
+    kind: str
+    request: LookupRequest
     datacenter: str = ""
 
 
@@ -124,7 +122,7 @@ class Choose:
     places: list[InstanceAddress]
 
 
-Step = Read | RunPreparedQuery | Recurse | Choose
+Step = Read | Find | Recurse | Choose
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,7 +232,9 @@ class _Search:
                 case LookupKind.NODE:
                     return (yield from self._node(lookup))
                 case LookupKind.QUERY:
-                    return replace((yield from self._query(lookup)), depends_on_subnet=True)
+                    return replace((yield from self._find(lookup)), depends_on_subnet=True)
+                case LookupKind.INGRESS:
+                    return (yield from self._find(lookup))
                 case _:
                     return (yield from self._service(lookup))
         except NoPath:
@@ -292,16 +292,12 @@ class _Search:
         return Reply([AnswerRecord(each) for each in answers], additional=additional)
 
     def _service(self, lookup: Lookup) -> Steps[Reply]:
-        query: Query
-        if lookup.kind is LookupKind.INGRESS:
-            query = IngressHealth(service=lookup.name, passing_only=self.rules.only_passing)
-        else:
-            query = ServiceHealth(
-                name=lookup.name,
-                tags=(lookup.tag,) if lookup.tag else None,
-                passing_only=self.rules.only_passing,
-                connect=lookup.kind is LookupKind.CONNECT,
-            )
+        query = ServiceHealth(
+            name=lookup.name,
+            tags=(lookup.tag,) if lookup.tag else None,
+            passing_only=self.rules.only_passing,
+            connect=lookup.kind is LookupKind.CONNECT,
+        )
         found: list[InstanceHealth] = yield Read(query, lookup.datacenter)
         healthy = [each for each in found if not records.is_critical(each)]
         if lookup.port:
@@ -326,31 +322,22 @@ class _Search:
         names += [f"{port.name}.port" for each in services for port in each.ports or ()]
         return any(name.lower().endswith(f".{ending.lower()}") for name in names)
 
-    def _query(self, lookup: Lookup) -> Steps[Reply]:
-        query = ExecuteQuery(name=lookup.name, agent_node=self.rules.node_name)
-        ran: QueryResult = yield RunPreparedQuery(query, lookup.datacenter)
-        if isinstance(ran.meta.value, Execution) and ran.meta.value.query.service.near == "_ip":
-            client = self.question.subnet or self.question.client
-            owners: AddressOwners = yield Read(FindAddress(address=client), lookup.datacenter)
-            if owners.nodes:
-                nearer = ExecuteQuery(name=lookup.name, agent_node=owners.nodes[0])
-                ran = yield RunPreparedQuery(nearer, lookup.datacenter)
-        found = ran.meta.value
-        if isinstance(found, Refused):
-            raise Rejected(found.reason)
-        if found is None or not found.instances:
-            if ran.has_failed:
-                raise Unavailable("a failover datacenter of the query does not answer")
-            below = yield Read(HasNamesBelow(kind="query", name=lookup.name), lookup.datacenter)
-            return self._no_such_name(has_names_below=below)
-        instances, definition = list(found.instances), found.query
-        if ran.failovers or not definition.service.near:
+    def _find(self, lookup: Lookup) -> Steps[Reply]:
+        client = self.question.subnet or self.question.client
+        request = LookupRequest(
+            name=lookup.name, client=client, only_passing=self.rules.only_passing
+        )
+        found: LookupResult = yield Find(lookup.kind.value, request, lookup.datacenter)
+        if not found.instances:
+            return self._no_such_name(has_names_below=found.has_names_below)
+        instances = list(found.instances)
+        if not found.is_sorted:
             self.chance.shuffle(instances)
-        try:
-            self.ttl = ttl_seconds(parse_duration(definition.dns_ttl))
-        except ValueError:  # the query has no TTL, or an invalid one
-            self.ttl = self.rules.service_ttl(definition.service.service)
-        self.datacenter = ran.datacenter.lower() or self.rules.datacenter
+        if found.ttl_ns is None:
+            self.ttl = self.rules.service_ttl(found.service)
+        else:
+            self.ttl = ttl_seconds(found.ttl_ns)
+        self.datacenter = found.datacenter or self.datacenter
         return (yield from self._instances(instances))
 
     def _address(self, digits: str) -> Reply:

@@ -19,7 +19,6 @@ UDP_RECORDS_MAX = 8
 class Rules:
     """TTLs are in seconds. `filtering`: at least one plugin filters DNS answers."""
 
-    node_name: str
     datacenter: str
     domains: tuple[Name, ...]
     node_ttl: int
@@ -46,7 +45,6 @@ class Rules:
         prefixes = {name[:-1]: ttl for name, ttl in ttls.items() if name.endswith("*")}
         names = [name for name in (config.domain, config.alt_domain) if name]
         return cls(
-            node_name=config.node_name,
             datacenter=config.datacenter.lower(),
             domains=tuple(map(domain_name, names)),
             node_ttl=ttl_seconds(given.node_ttl_ns),

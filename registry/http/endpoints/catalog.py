@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypedDict
-
-import msgspec
 
 from registry.background import Pace, in_background
-from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.bodies import json_body
 from registry.http.operations import Answer, Refusal, argument, rejections
@@ -26,7 +22,6 @@ from registry.http.params import (
 from registry.http.reads import (
     answer,
     apply_filter,
-    ask,
     ask_filtered,
     node_choice,
     node_meta,
@@ -50,8 +45,6 @@ from registry.http.shapes.catalog_views import (
     service_node_view,
     service_view,
 )
-from registry.http.shapes.overviews import SUMMARIES, encode_summaries
-from registry.http.shapes.views import View
 from registry.http.targets import in_datacenter, with_origin, write
 from registry.server.reading.filters import Predicate
 from registry.state.base import ReadResult
@@ -64,32 +57,11 @@ from registry.state.catalog.queries import (
     ServiceInstance,
     ServiceNodes,
 )
-from registry.state.catalog.summaries import sum_up
-from registry.state.mesh.entries import GatewayHealth, GatewayService, GatewayServices
 
 routes = Routes()
 
 SERVICE = argument("service", "The name of the service.", "Missing service name")
 NODE_NAME = argument("node", "The name of the node.", "Missing node name")
-GATEWAY = argument("gateway", "The name of the gateway.", "Missing gateway name")
-
-
-class NamedObject(TypedDict):
-    ID: str
-    Name: str
-
-
-class GatewayServiceObject(View, frozen=True, omit_defaults=True):
-    gateway: NamedObject
-    service: NamedObject
-    gateway_kind: str = ""
-    port: int = 0
-    protocol: str = ""
-    hosts: list[str] = msgspec.field(default_factory=list)
-    ca_file: str = msgspec.field(default="", name="CAFile")
-    cert_file: str = ""
-    key_file: str = ""
-    sni: str = msgspec.field(default="", name="SNI")
 
 
 #: Reasons why a registration is rejected, with Consul's texts.
@@ -231,24 +203,3 @@ async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListView
         return read_response(query, meta, NodeServiceListView(None, None))
     shown = apply_filter(fits, map(service_view, found.services))
     return read_response(query, meta, NodeServiceListView(node_view(found.node), shown))
-
-
-@routes.get("/v1/catalog/gateway-services/", GATEWAY, *READ)
-async def gateway_services(request: ApiRequest) -> ReadResponse[list[GatewayServiceObject]]:
-    """List the services behind a mesh gateway."""
-    query = GatewayServices(gateway=GATEWAY.of(request))
-    return await answer(request, query, _gateway_service)
-
-
-@routes.get("/v1/internal/ui/gateway-services-nodes/", GATEWAY, *READ, SUMMARIES)
-async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
-    """Summarize the services behind a gateway."""
-    query = GatewayHealth(gateway=GATEWAY.of(request))
-    request.declare(subjects.of_paths(f"/v1/catalog/gateway-services/{query.gateway}"))
-    meta = await ask(request, query, takes_pages=True)
-    return read_response(query, meta, await encode_summaries(meta, sum_up))
-
-
-def _gateway_service(found: GatewayService) -> GatewayServiceObject:
-    gateway, service = (NamedObject(ID=name, Name=name) for name in (found.gateway, found.service))
-    return GatewayServiceObject.of(found, gateway=gateway, service=service, hosts=list(found.hosts))

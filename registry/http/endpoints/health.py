@@ -6,10 +6,9 @@ from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.catalog import NODE_NAME, SERVICE
 from registry.http.operations import FLAG, Parsed, Refusal, argument, parse_bool
 from registry.http.params import CACHED, FILTER, NEAR, NODE_META, READ, TAG
-from registry.http.reads import answer, node_choice, node_meta
+from registry.http.reads import answer, node_choice
 from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
-from registry.state.mesh.entries import IngressHealth
 
 routes = Routes()
 
@@ -59,17 +58,6 @@ async def service(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
 async def connect(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
     """List the instances of a service that speak the mesh's protocol with their health."""
     return await _instances(request, connect=True)
-
-
-@routes.get("/v1/health/ingress/", SERVICE, *READ, CACHED, NODE_META, PASSING, FILTER)
-async def ingress(request: ApiRequest) -> ReadResponse[list[InstanceView]]:
-    """List the ingress gateways in front of a service with their health."""
-    query = IngressHealth(
-        service=SERVICE.of(request),
-        passing_only=bool(PASSING.of(request)),
-        node_meta=node_meta(request),
-    )
-    return await answer(request, query, instance_view, InstanceView)
 
 
 async def _instances(request: ApiRequest, *, connect: bool) -> ReadResponse[list[InstanceView]]:

@@ -7,5 +7,5 @@ Each object of the API is described once for each direction, by an annotated typ
 - An answer is a `View`. Its annotations give the order of the fields, the schema, and what
   `?filter=` can select. `derived_from` takes them from the record.
 
-Service mesh settings are the exception: `registry.state.mesh.settings` has their fields.
+The settings of proxies are the exception: `registry.values.proxy_settings` has their fields.
 """

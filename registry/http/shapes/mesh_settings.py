@@ -21,16 +21,16 @@ from registry.http.shapes.body_readers import (
     reader,
     text,
 )
-from registry.state.mesh.settings import SETTINGS, folded
+from registry.values.proxy_settings import PROXY_SETTINGS, folded
 
-#: Mesh settings of a service in an API object; the text names their fields in `SETTINGS`.
-ProxySettings = Annotated[dict[str, Any], "Proxy"]
-ConnectSettings = Annotated[dict[str, Any], "Connect"]
+#: Mesh settings of a service in an API object, with their fields for `?filter=`.
+ProxySettings = Annotated[dict[str, Any], PROXY_SETTINGS["Proxy"]]
+ConnectSettings = Annotated[dict[str, Any], PROXY_SETTINGS["Connect"]]
 
 
 def _table(kind: str, **unset: Any) -> dict[str, Any]:
     """Return the fields of an object in order, with the value to show if unset or None."""
-    return {field.name: unset.get(field.name) for field in SETTINGS[kind]}
+    return {field.name: unset.get(field.name) for field in PROXY_SETTINGS[kind]}
 
 
 _PROXY, _EXPOSE, _PATH = _table("Proxy"), _table("Expose"), _table("ExposedPath")
@@ -84,7 +84,7 @@ def _reader_of(kind: str) -> JsonReader:
     """
     if kind in _LEAVES:
         return _LEAVES[kind]
-    readers = {each.name: each.as_type(_reader_of, many, mapping) for each in SETTINGS[kind]}
+    readers = {each.name: each.as_type(_reader_of, many, mapping) for each in PROXY_SETTINGS[kind]}
     names = {folded(name): name for name in readers}
 
     @reader(type="object", properties={name: read.schema for name, read in readers.items()})

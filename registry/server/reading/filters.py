@@ -25,11 +25,11 @@ from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, ge
 import msgspec
 
 from registry.goflags import BOOLEANS
-from registry.state.mesh.settings import SETTINGS
 from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
 from registry.throttle import take_turn
 from registry.values import limits
 from registry.values.bounded_dict import BoundedDict
+from registry.values.proxy_settings import Setting
 from registry.values.quote import quote
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ _UNSELECTABLE = {"CreateIndex", "ModifyIndex", "ContentHash", "Ports", "ServiceP
 def selectors_of(kind: type) -> Selectors:
     """Return the fields that an expression can select in items of a type.
 
-    `Annotated[Any, NAME]` stands for the mesh settings with this name.
+    `Annotated[Any, FIELDS]` stands for an object with these fields, a tuple of `Setting`.
     """
     if get_origin(kind) is Annotated:
         return cast("Selectors", _field_of(kind))
@@ -95,7 +95,7 @@ def _field_of(hint: Any) -> FilterField | None:
         return None if hint is Any else hint
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated:
-        return _setting_of(parts[1])
+        return _settings_of(parts[1])
     if origin is dict:
         return _map_of(_field_of(parts[1]))
     if origin in (list, tuple):
@@ -103,14 +103,18 @@ def _field_of(hint: Any) -> FilterField | None:
     return _field_of(parts[0]) if parts else selectors_of(hint)  # `X | None` is X
 
 
-def _setting_of(kind: str) -> FilterField | None:
-    """Return the type of a mesh setting."""
-    if kind not in SETTINGS:
-        texts = dict.fromkeys(("text", "lower", "upper", "protocol"), str)
-        return {**texts, "int": int, "uint": int, "bool": bool}.get(kind)
-    return _selectable(
-        (each.name, each.as_type(_setting_of, _list_of, _map_of)) for each in SETTINGS[kind]
-    )
+_SETTING_TYPES = {"int": int, "uint": int, "bool": bool} | dict.fromkeys(
+    ("text", "lower", "upper", "protocol"), str
+)
+
+
+def _settings_of(fields: Iterable[Setting]) -> Selectors:
+    return _selectable((each.name, _setting_of(each)) for each in fields)
+
+
+def _setting_of(setting: Setting) -> FilterField | None:
+    one = _settings_of(setting.fields) if setting.fields else _SETTING_TYPES.get(setting.kind)
+    return setting.as_type(lambda kind: one, _list_of, _map_of)
 
 
 def _list_of(item: FilterField | None) -> FilterField | None:

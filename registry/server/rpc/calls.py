@@ -41,7 +41,6 @@ from registry.state.kv import plain_value
 from registry.state.machine import encode_command, encode_query
 from registry.state.operator import AutopilotSettings
 from registry.state.pages import Pages
-from registry.state.prepared import ExecuteQuery, Execution
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
 from registry.storage.store import Reader
@@ -509,22 +508,6 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
     @property
     def takes_s(self) -> float:
         return self.waits_ms / 1000
-
-
-class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
-    """Runs a prepared query in one of its failover datacenters, with the token in its definition.
-
-    A server does this for the agent, because that token must not leave the servers.
-    """
-
-    rpc_name = "PreparedQuery.ExecuteRemote"
-    method = "query-failover"
-    authorize = any_token
-    ignores_token = True
-
-    query: ExecuteQuery = ExecuteQuery(name="")
-    datacenter: str = ""
-    mode: str = "default"  # of consistency
 
 
 class FireCall(Call[None], frozen=True, array_like=True):

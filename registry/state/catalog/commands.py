@@ -73,7 +73,6 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
-from registry.state.mesh.proxy_rules import mesh_error
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import (
@@ -90,6 +89,7 @@ from registry.values.catalog import (
     usual_port,
     weights_error,
 )
+from registry.values.proxy_rules import mesh_error
 from registry.values.uuids import strict_uuid_error
 
 

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from registry.config.definition_reader import read_check
-from registry.state.mesh.entries import ENTRY_KINDS
+from registry.features.mesh.entries import ENTRY_KINDS
 from registry.testing.in_process import agent_in_process
 from registry.values import catalog
 

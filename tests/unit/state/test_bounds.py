@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from registry.errors import OutOfRange
+from registry.features.mesh.entries import SetConfigEntry
 from registry.state.base import Command
 from registry.state.bounds import NESTING_MAX
 from registry.state.catalog.commands import Register
@@ -15,7 +16,6 @@ from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.changes import Cursor
 from registry.state.kv import KvCas, KvSet
 from registry.state.machine import decode_command, encode_command
-from registry.state.mesh.entries import SetConfigEntry
 from registry.state.sessions import SessionCreate
 from registry.state.sinks import AdvanceSink
 from registry.state.txn import KvOperation, NodeOperation, Txn

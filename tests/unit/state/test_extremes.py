@@ -11,6 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from registry.errors import OutOfRange, RegistryError
+from registry.features.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
+from registry.features.queries.state import ExplainQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state.base import Command, Query
@@ -29,9 +31,7 @@ from registry.state.machine import (
     encode_command,
     encode_query,
 )
-from registry.state.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
 from registry.state.operator import GetAutopilot
-from registry.state.prepared import ExplainQuery, ListQueries
 from registry.state.recent_queries import ChangedAfter, LastChanges
 from registry.state.results import decode_result, encode_result
 from registry.state.sessions import SessionList, SessionsWithTtl

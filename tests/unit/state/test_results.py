@@ -9,6 +9,8 @@ import msgspec
 import pytest
 
 from registry.errors import Corrupt
+from registry.features.queries.definitions import PreparedQuery, ServiceQuery
+from registry.features.queries.state import CreateQuery, ExecuteQuery, RunQuery
 from registry.state.acl.replicas import ReplicaKind
 from registry.state.backup.restore import SwitchState
 from registry.state.base import Command, Query, ReadOptions, Refused
@@ -19,7 +21,6 @@ from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import SCHEMA
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
-from registry.state.prepared import CreateQuery, ExecuteQuery, RunQuery
 from registry.state.results import decode_result, encode_result, result_type
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.state.txn import (
@@ -33,7 +34,6 @@ from registry.state.txn import (
 from registry.testing.consensus import InstantBackend
 from registry.values.acl import AclLink
 from registry.values.catalog import Check, Node, Service
-from registry.values.prepared_query import PreparedQuery, ServiceQuery
 
 
 def round_trip(kind: type[Command] | type[Query], value: Any) -> Any:

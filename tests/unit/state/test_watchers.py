@@ -21,6 +21,22 @@ import msgspec
 import pytest
 
 from registry.features.dns.names_below import HasNamesBelow
+from registry.features.mesh.entries import (
+    GatewayHealth,
+    GatewayServices,
+    GetConfigEntry,
+    IngressHealth,
+    ListConfigEntries,
+)
+from registry.features.queries.definitions import PreparedQuery, ServiceQuery
+from registry.features.queries.state import (
+    ExecuteQuery,
+    ExplainQuery,
+    GetQuery,
+    HasQueriesBelow,
+    ListQueries,
+    RunQuery,
+)
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state import kv
@@ -53,16 +69,8 @@ from registry.state.key_listings import KvCount, KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
 from registry.state.locks import HeldLocks, LockWaits
 from registry.state.machine import SCHEMA, StateMachine, encode_command
-from registry.state.mesh.entries import (
-    GatewayHealth,
-    GatewayServices,
-    GetConfigEntry,
-    IngressHealth,
-    ListConfigEntries,
-)
 from registry.state.operator import GetAutopilot
 from registry.state.plugin_store import StoreGet, StoreList
-from registry.state.prepared import ExecuteQuery, ExplainQuery, GetQuery, ListQueries, RunQuery
 from registry.state.recent_queries import ChangedAfter, LastChanges
 from registry.state.search import KvSearch
 from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, SessionsWithTtl
@@ -71,7 +79,6 @@ from registry.state.times import ChangeTimes
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
 from registry.values.acl import AclLink
-from registry.values.prepared_query import PreparedQuery, ServiceQuery
 from support.random_acl import ACL_IDS, ACL_NAMES, ACL_SECRETS, acl_history
 from support.random_commands import (
     KEYS,
@@ -190,6 +197,7 @@ ACL_HISTORY = acl_history(random.Random(SEED), 400)
 NEVER_BLOCKING = {
     GetOrigin,
     HasNamesBelow,
+    HasQueriesBelow,
     TxnRead,
     ChangedAfter,
     LastChanges,

@@ -9,7 +9,7 @@ import pytest
 from registry.config.definition_rules import DefinitionRefused, validate_script_permission
 from registry.config.definitions import CheckDefinition
 from registry.config.values import Acl, AgentConfig, HttpConfig
-from registry.http.endpoints import query
+from registry.features.queries import endpoints as query
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
 

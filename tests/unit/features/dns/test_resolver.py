@@ -11,11 +11,11 @@ from dns.rdatatype import RdataType
 
 from registry.config.values import Soa
 from registry.features.dns.records import address_record, name_record, soa_record
+from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
+from registry.features.queries.state import CreateQuery
 from registry.state.catalog.commands import Register
-from registry.state.prepared import CreateQuery
 from registry.values.catalog import Check, Service, ServiceAddress, ServicePort, Weights
 from registry.values.durations import SECOND
-from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.dns_core import NOW_S, DnsCore
 from support.state import Replica
 

@@ -8,7 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.http.endpoints import catalog, config_entries, coordinate, health
+from registry.features.mesh import entry_endpoints, gateway_endpoints
+from registry.http.endpoints import catalog, coordinate, health
 from registry.http.ui import catalog as internal_ui
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
@@ -18,7 +19,7 @@ REGISTER, DEREGISTER = "/v1/catalog/register", "/v1/catalog/deregister"
 
 @pytest.fixture
 def api() -> Handlers:
-    families = (catalog, health, coordinate, config_entries, internal_ui)
+    families = (catalog, health, coordinate, entry_endpoints, gateway_endpoints, internal_ui)
     return Handlers(make_facade(), *(family.routes for family in families))
 
 

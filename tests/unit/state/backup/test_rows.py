@@ -8,6 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.features.mesh.entries import SetConfigEntry
+from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
+from registry.features.queries.state import CreateQuery, ExecuteQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
 from registry.state.acl.login import SetAuthMethod, SetBindingRule
 from registry.state.acl.policies import SetRole
@@ -37,10 +40,8 @@ from registry.state.kv import RELEASED_MAX, KvDelete, KvDeleteTree, KvReap, KvRe
 from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.machine import SCHEMA, encode_command
-from registry.state.mesh.entries import SetConfigEntry
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
 from registry.state.plugin_store import StoreWrite
-from registry.state.prepared import CreateQuery, ExecuteQuery, ListQueries
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
 from registry.state.sinks import AdvanceSink
 from registry.storage.keys import STATE, encode_parts, encode_u64
@@ -49,7 +50,6 @@ from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, Service
 from registry.values.coordinates import Coordinate
 from registry.values.login import AclAuthMethod, BindingRule
-from registry.values.prepared_query import PreparedQuery, ServiceQuery, Template
 from support.random_commands import RandomCommands
 from support.state import Replica
 

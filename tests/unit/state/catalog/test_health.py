@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from registry.features.mesh.entries import IngressHealth, SetConfigEntry
 from registry.state.base import Query
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import (
@@ -16,7 +17,6 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.mesh.entries import IngressHealth, SetConfigEntry
 from registry.state.topics import Topic
 from registry.values.catalog import Check, Service
 from support.state import Replica

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from registry.state.mesh.proxy_rules import mesh_error
+from registry.values.proxy_rules import mesh_error
 
 PROXY: dict[str, Any] = {"DestinationServiceName": "web"}
 DB: dict[str, Any] = {"DestinationName": "db", "LocalBindPort": 1}

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
 
-from registry.state.mesh.settings import EntryFields
 from registry.values.catalog import PORT_MAX
+from registry.values.proxy_settings import Settings
 from registry.values.quote import listed, quote
 
 PROXY_KIND: Final = "connect-proxy"
@@ -31,7 +31,7 @@ _OF_ONE_SERVICE: Final = (
 
 
 def mesh_error(
-    kind: str, port: int, proxy: EntryFields | None, connect: EntryFields | None
+    kind: str, port: int, proxy: Settings | None, connect: Settings | None
 ) -> str | None:
     """All errors of a proxy or gateway as one text, formatted as in the API, or None.
 
@@ -45,7 +45,7 @@ def mesh_error(
     return listed(errors) if errors else None
 
 
-def _proxy_errors(port: int, proxy: EntryFields, connect: EntryFields) -> Iterable[str]:
+def _proxy_errors(port: int, proxy: Settings, connect: Settings) -> Iterable[str]:
     name = str(proxy.get("DestinationServiceName", ""))
     if not name.strip():
         yield "Proxy.DestinationServiceName must be non-empty for Connect proxy services"
@@ -59,7 +59,7 @@ def _proxy_errors(port: int, proxy: EntryFields, connect: EntryFields) -> Iterab
     yield from _exposed_path_errors((proxy.get("Expose") or {}).get("Paths") or ())
 
 
-def _upstream_errors(upstreams: Iterable[EntryFields]) -> Iterable[str]:
+def _upstream_errors(upstreams: Iterable[Settings]) -> Iterable[str]:
     """The error of each upstream, and upstreams that duplicate another one."""
     keys: set[tuple[Any, ...]] = set()
     addresses: set[str] = set()
@@ -84,7 +84,7 @@ def _upstream_errors(upstreams: Iterable[EntryFields]) -> Iterable[str]:
         addresses.add(address)
 
 
-def _upstream_error(upstream: EntryFields) -> str | None:
+def _upstream_error(upstream: Settings) -> str | None:
     kind = upstream.get("DestinationType", "")
     if kind not in _UPSTREAM_KINDS:
         return f"unknown upstream destination type: {quote(kind)}"
@@ -95,7 +95,7 @@ def _upstream_error(upstream: EntryFields) -> str | None:
     return None
 
 
-def _exposed_path_errors(paths: Iterable[EntryFields]) -> Iterable[str]:
+def _exposed_path_errors(paths: Iterable[Settings]) -> Iterable[str]:
     seen: Counter[tuple[str, Any]] = Counter()
     for each in paths:
         path, port = each.get("Path", ""), each.get("ListenerPort", 0)
@@ -113,9 +113,7 @@ def _exposed_path_errors(paths: Iterable[EntryFields]) -> Iterable[str]:
             yield f"protocol '{protocol}' not supported for path: {path}, must be in: [{known}]"
 
 
-def _gateway_errors(
-    kind: str, port: int, proxy: EntryFields, connect: EntryFields
-) -> Iterable[str]:
+def _gateway_errors(kind: str, port: int, proxy: Settings, connect: Settings) -> Iterable[str]:
     if port == 0 and kind != "ingress-gateway":
         yield f"Port must be non-zero for a {kind}"
     if connect.get("SidecarService") is not None:

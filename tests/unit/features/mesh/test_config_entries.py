@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from registry.state.mesh.entries import (
+from registry.features.mesh.entries import (
     DeleteConfigEntry,
     GatewayServices,
     GetConfigEntry,

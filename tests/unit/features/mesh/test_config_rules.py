@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from registry.state.mesh.entry_rules import config_entry_error
+from registry.features.mesh.entry_rules import config_entry_error
 
 
 def route(match: dict[str, Any] | None = None, **destination: Any) -> dict[str, Any]:

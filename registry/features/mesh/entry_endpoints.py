@@ -1,9 +1,11 @@
-"""`/v1/config`: configuration entries, identified by kind and name (`registry.state.mesh`)."""
+"""`/v1/config`: configuration entries, identified by kind and name."""
 
 from __future__ import annotations
 
 from typing import Annotated, Any, TypedDict
 
+from registry.features.mesh import entries
+from registry.features.mesh.settings import SETTINGS
 from registry.http.api import ApiRequest, ApiResponse, HttpError, Routes, index_headers
 from registry.http.bodies import json_body, read_json
 from registry.http.errors import accepted
@@ -11,7 +13,6 @@ from registry.http.operations import Refusal, argument, indexed, one_of, rejecti
 from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import answer, ask, read_response
 from registry.http.targets import denial_first, write
-from registry.state.mesh import entries
 
 routes = Routes()
 
@@ -72,7 +73,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     if (kind or slash) and kind not in entries.ENTRY_KINDS:
         raise _UNREADABLE_KIND.error(kind)
     if not slash:
-        fields: Any = Annotated[Any, kind] if kind else EntryObject
+        fields: Any = Annotated[Any, SETTINGS[kind]] if kind else EntryObject
         return await answer(
             request, entries.ListConfigEntries(kind=kind), entries.entry_view, fields
         )

@@ -1,4 +1,4 @@
-"""Prepared queries: stored searches for services, and templates for them.
+"""The tables, commands and queries of prepared queries.
 
 A query is found by its id, else by its exact name, else by the template with the longest name that
 is a prefix of the requested name. The requested name is then inserted into the template, so one
@@ -14,43 +14,33 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
 from registry.acl.rights import Rights
-from registry.state import sessions
-from registry.state.access import (
-    any_token,
-)
-from registry.state.access.catalog import (
-    may_read_instance,
-)
-from registry.state.access.prepared import (
-    HIDDEN_TOKEN,
+from registry.features.queries.access import (
     listed_queries,
     one_query,
     validate_query_write,
     without_token,
 )
+from registry.features.queries.definitions import (
+    PreparedQuery,
+    ServiceQuery,
+)
+from registry.features.queries.templates import render_template
+from registry.state import sessions
+from registry.state.access import any_token, unfiltered
+from registry.state.access.catalog import may_read_instance
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceHealth, with_checks
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
 from registry.state.catalog.records import fold
-from registry.state.regexp import PatternError, compile_pattern
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.api_names import spelled
-from registry.values.catalog import CRITICAL, PASSING, metadata_error
-from registry.values.durations import parse_duration
-from registry.values.prepared_query import (
-    PREFIX_TEMPLATE,
-    PreparedQuery,
-    ServiceQuery,
-)
+from registry.values.catalog import CRITICAL, PASSING
 from registry.values.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
@@ -216,142 +206,6 @@ def after_command(tx: Transaction) -> None:
                 _delete_query(tx, query)
 
 
-# Validation. It happens before the proposal, because the rules for patterns can differ between
-# versions.
-
-
-def query_error(query: PreparedQuery) -> str | None:
-    """The error in a definition, or None."""
-    if error := _service_error(query) or _dns_error(query.dns_ttl):
-        return f"Invalid prepared query: {error}"
-    if error := _template_error(query):
-        return f"failed compiling template: {error}"
-    return None
-
-
-def _service_error(query: PreparedQuery) -> str | None:
-    if not query.name and not query.template.type and not query.session:
-        return "Must be bound to a session"
-    if query.token == HIDDEN_TOKEN:
-        return (
-            f"Bad Token '{HIDDEN_TOKEN}', "
-            "it looks like a query definition with a redacted token was submitted"
-        )
-    if not query.service.service:
-        return "Must provide a Service name to query"
-    nearest = query.service.failover.nearest_n
-    if nearest < 0:
-        return f"Bad NearestN '{nearest}', must be >= 0"
-    return metadata_error(query.service.node_meta or {}, allow_reserved=True)
-
-
-def _dns_error(ttl: str) -> str | None:
-    if not ttl:
-        return None
-    try:
-        ttl_ns = parse_duration(ttl)
-    except ValueError as problem:
-        return f"Bad DNS TTL '{ttl}': {problem}"
-    return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else None
-
-
-def _template_error(query: PreparedQuery) -> str | None:
-    template = query.template
-    if not template.type:
-        return None
-    if template.type != PREFIX_TEMPLATE:
-        return f"Bad Template.Type '{template.type}'"
-    try:
-        if template.regexp:
-            compile_pattern(template.regexp)
-    except PatternError as problem:
-        return f"Bad Regexp: error parsing regexp: {problem}"
-    try:
-        render_template(query, query.name)
-    except ValueError as problem:
-        return str(problem)
-    return None
-
-
-# Templates
-
-_VARIABLE = re.compile(r"\$\$\{|\$\{([^}]*)\}?")
-_MATCH_CALL = re.compile(r"match\(\s*(-?[0-9]{1,6})\s*\)")
-_OTHER_CALL = re.compile(r"([a-zA-Z_][\w.]*)\(.*\)", re.DOTALL)
-
-
-def render_template(query: PreparedQuery, name: str, segment: str = "") -> PreparedQuery:
-    """The query that a template defines for `name`.
-
-    Raises `ValueError` with the position of an unknown variable.
-    """
-    groups: list[str] = []
-    if query.template.regexp:
-        groups = compile_pattern(query.template.regexp).groups_in(name) or []
-    values = {
-        "name.full": name,
-        "name.prefix": query.name,
-        "name.suffix": name.removeprefix(query.name),
-        "agent.segment": segment,
-    }
-
-    def replaced(found: re.Match[str], place: str) -> str:
-        if found.group(1) is None:
-            return "${"  # "$${" is the escape for "${"
-        inside = found.group(1).strip()
-        if not found.group().endswith("}"):
-            raise ValueError(f"Bad format '{found.string}' in Service{place}: a }} is missing")
-        if (call := _MATCH_CALL.fullmatch(inside)) is not None:
-            number = int(call.group(1))
-            return groups[number] if 0 <= number < len(groups) else ""
-        if inside in values:
-            return values[inside]
-        raise ValueError(
-            f"Bad evaluation for '{found.string}' in Service{place}: "
-            f"{_position(found)}: {_unknown_error(inside)}"
-        )
-
-    def change(text: str, place: str) -> str:
-        return _VARIABLE.sub(lambda found: replaced(found, place), text)
-
-    service: ServiceQuery = _map_texts(query.service, change, "")
-    if query.template.remove_empty_tags:
-        kept = tuple(tag for tag in service.tags or () if tag)
-        service = msgspec.structs.replace(service, tags=kept)
-    return msgspec.structs.replace(query, service=service)
-
-
-def _position(found: re.Match[str]) -> str:
-    """Line and column of the text in the braces."""
-    before = found.string[: found.start(1)]
-    spaces = len(found.group(1)) - len(found.group(1).lstrip())
-    return f"{before.count(chr(10)) + 1}:{len(before) - before.rfind(chr(10)) + spaces}"
-
-
-def _unknown_error(inside: str) -> str:
-    if (call := _OTHER_CALL.fullmatch(inside)) is not None and call.group(1) != "match":
-        return f"unknown function called: {call.group(1)}"
-    return f"unknown variable accessed: {inside}"
-
-
-def _map_texts(value: Any, change: Callable[[str, str], str], place: str) -> Any:
-    """A copy in which `change(text, place)` replaced every text, except keys of dictionaries."""
-    if isinstance(value, str):
-        return change(value, place)
-    if isinstance(value, tuple):
-        return tuple(_map_texts(item, change, f"{place}[{at}]") for at, item in enumerate(value))
-    if isinstance(value, dict):
-        return {key: _map_texts(item, change, f"{place}[{key}]") for key, item in value.items()}
-    if isinstance(value, msgspec.Struct):
-        names = value.__struct_fields__
-        changed = {
-            name: _map_texts(getattr(value, name), change, f"{place}.{spelled(name)}")
-            for name in names
-        }
-        return msgspec.structs.replace(value, **changed)
-    return value
-
-
 # Queries
 
 
@@ -426,7 +280,7 @@ class ExecuteQuery(DiscoveryQuery, tag="query-execute", frozen=True, kw_only=Tru
 
     name: str
     near: str = ""
-    agent_node: str = ""  # replaces "_agent" and "_ip" in the query's `near`
+    agent_node: str = ""  # replaces "_agent" and "_ip" as the node by which to sort
     segment: str = ""
     connect: bool = False
 
@@ -480,6 +334,27 @@ class RunQuery(Query, tag="query-run", frozen=True, kw_only=True):
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         wanted = self.query.service
         return instance_topics(reader, wanted.service, connect=self.connect or wanted.connect)
+
+
+class HasQueriesBelow(Query, tag="query-names-below", frozen=True, kw_only=True):
+    """Whether the name of a query ends with `.name`: `bool`.
+
+    A template counts if it expects dots, because its names cannot be listed. The query scans the
+    table, but only negative answers of DNS need it.
+    """
+
+    name: str
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, bool]:
+        ending = f".{fold(self.name)}"
+        return max_index(reader, _INDEX), any(
+            fold(each.name).endswith(ending)
+            or (each.template.type and ("." in each.name or "\\." in each.template.regexp))
+            for each in QUERIES.scan(reader)
+        )
 
 
 def resolve(reader: Reader, name_or_id: str, segment: str) -> PreparedQuery | Refused | None:

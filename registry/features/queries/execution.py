@@ -18,12 +18,15 @@ import msgspec
 from registry.acl.filtering import Filtered, is_anonymous
 from registry.agent.facade import AgentFacade
 from registry.agent.protocols import Backend
-from registry.errors import RegistryError
-from registry.server.rpc.calls import FailoverCall
-from registry.state.access.prepared import HIDDEN_TOKEN
+from registry.errors import NoPath, PermissionDenied, RegistryError
+from registry.features.queries.access import HIDDEN_TOKEN, without_token
+from registry.features.queries.definitions import Failover, PreparedQuery
+from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
+from registry.server.host import ReplicatedState
+from registry.server.rpc.calls import LeaderCall
+from registry.state.access import any_token
 from registry.state.base import ReadOptions, ReadResult
-from registry.state.prepared import ExecuteQuery, Execution, RunQuery
-from registry.values.prepared_query import Failover
+from registry.state.catalog.queries import FindAddress
 
 logger = logging.getLogger("registry.agent")
 
@@ -38,13 +41,32 @@ class QueryResult(msgspec.Struct, frozen=True):
     has_failed: bool = False  # one of the other datacenters did not answer
 
 
-async def execute(agent: AgentFacade, query: ExecuteQuery, options: ReadOptions) -> QueryResult:
-    """Execute a query by its name or id.
+async def execute(
+    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions, client: str
+) -> QueryResult:
+    """Execute a query by its name or id. `client` is the IP address that "_ip" stands for.
 
     If no datacenter has an instance, the last result is returned. The value is that of
     `ExecuteQuery`. Raises the errors of `AgentFacade.read` for this datacenter; other datacenters
     that do not answer are skipped.
     """
+    ran = await _execute_with_failover(agent, query, options)
+    found = ran.meta.value
+    if (
+        client
+        and isinstance(found, Execution)
+        and (query.near or found.query.service.near) == "_ip"
+    ):
+        owners = (await agent.read(FindAddress(address=client), options)).value.nodes
+        if owners:
+            nearer = msgspec.structs.replace(query, agent_node=owners[0])
+            return await _execute_with_failover(agent, nearer, options)
+    return ran
+
+
+async def _execute_with_failover(
+    agent: AgentFacade, query: ExecuteQuery, options: ReadOptions
+) -> QueryResult:
     ran = QueryResult(await agent.read(query, options), agent.datacenter)
     execution = ran.meta.value
     if not isinstance(execution, Execution) or execution.instances:
@@ -103,3 +125,38 @@ async def _alternatives(
                 name,
             )
     return chosen
+
+
+class FailoverCall(LeaderCall[Execution], frozen=True, array_like=True):
+    """Runs a prepared query in one of its failover datacenters, with the token in its definition.
+
+    A server does this for the agent, because that token must not leave the servers.
+    """
+
+    rpc_name = "PreparedQuery.ExecuteRemote"
+    method = "query-failover"
+    authorize = any_token
+    ignores_token = True
+
+    query: ExecuteQuery = ExecuteQuery(name="")
+    datacenter: str = ""
+    mode: str = "default"  # of consistency
+
+
+async def fail_over(state: ReplicatedState, call: FailoverCall) -> Execution:
+    """Answer the call on the leader. Only a datacenter of the query's failover gets its token."""
+    await state.admit(ReadOptions())
+    query = resolve(state.machine.reader, call.query.name, call.query.segment)
+    there = state.datacenters.path(call.datacenter)
+    if not isinstance(query, PreparedQuery) or there is None:
+        raise NoPath
+    failover = query.service.failover
+    others = [each.name for each in await state.datacenters.known()][1:]
+    named = map(str.lower, failover.named_datacenters())
+    if call.datacenter not in (*others[: failover.nearest_n], *named):
+        raise PermissionDenied
+    run = RunQuery(query=without_token(query), connect=call.query.connect)
+    options = ReadOptions(datacenter=call.datacenter, mode=call.mode)
+    result = await there.read(run, options, query.token)
+    found: Execution = result.value
+    return msgspec.structs.replace(found, is_filtered=result.filtered is Filtered.YES)

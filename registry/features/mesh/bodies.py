@@ -15,10 +15,11 @@ from collections.abc import Callable, Mapping
 from math import isfinite
 from typing import Any, Final
 
+from registry.features.mesh.settings import SETTINGS
 from registry.goflags import BOOLEANS
-from registry.state.mesh.settings import SETTINGS, Setting, folded
 from registry.values.absent_features import is_absent
 from registry.values.durations import DURATION, format_duration, parse_duration
+from registry.values.proxy_settings import Setting, folded
 from registry.values.quote import quote
 
 _I64_MAX: Final = (1 << 63) - 1

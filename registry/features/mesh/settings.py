@@ -1,34 +1,12 @@
-"""The fields of mesh settings, in the order and spelling in which the API shows them.
-
-Bodies are read, settings shown, filters checked and the API described by this one table. A field is
-`Name:kind`, without a kind a text. `[kind]` is a list, `{kind}` a map, and a name with a capital is
-another object of the table. `!` marks fields that a configuration entry shows even if they are not
-set.
-"""
+"""The fields of configuration entries, in the notation of `registry.values.proxy_settings`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final
 
-T = TypeVar("T")
-
-#: The settings of an entry or proxy, or of an object in them, in the spelling of the API.
-EntryFields = Mapping[str, Any]
+from registry.values.proxy_settings import PROXY_SETTINGS, parse_settings
 
 _TABLE: Final = """
-MeshGateway Mode
-ExposedPath ListenerPort:int Path LocalPathPort:int Protocol ParsedFromCheck:bool
-Expose Checks:bool Paths:[ExposedPath]
-
-TransparentProxy OutboundListenerPort:int DialedDirectly:bool
-Upstream DestinationType DestinationNamespace DestinationName Datacenter LocalBindAddress
-  LocalBindPort:int Config:{any} MeshGateway:MeshGateway
-Proxy DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort:int
-  LocalServiceSocketPath Mode TransparentProxy:TransparentProxy Config:{any} Upstreams:[Upstream]
-  MeshGateway:MeshGateway Expose:Expose
-Connect Native:bool SidecarService:any
-
 HeaderMatch Name! Present:bool Exact Prefix Suffix Regex Invert:bool
 QueryMatch Name! Present:bool Exact Regex
 HTTPMatch PathExact PathPrefix PathRegex CaseInsensitive:bool Header:[HeaderMatch]
@@ -90,37 +68,5 @@ terminating-gateway Kind Name Services:[LinkedService]! Meta:{text}
 """
 
 
-class Setting(NamedTuple):
-    """A field of an object. `many` is "[" for a list, "{" for a map, and "" for a single value."""
-
-    name: str
-    kind: str
-    many: str
-    is_always_shown: bool
-
-    def as_type(
-        self, of: Callable[[str], T], list_of: Callable[[T], T], map_of: Callable[[T], T]
-    ) -> T:
-        """Describe the field's type, from the description of its kind."""
-        one = of(self.kind)
-        return list_of(one) if self.many == "[" else map_of(one) if self.many else one
-
-
-def _setting(written: str) -> Setting:
-    name, _, kind = written.removesuffix("!").partition(":")
-    many = kind[0] if kind[:1] in ("[", "{") else ""
-    return Setting(name, kind.strip("[]{}") or "text", many, written.endswith("!"))
-
-
-#: Objects and kinds of configuration entries -> their fields.
-SETTINGS: Final[Mapping[str, tuple[Setting, ...]]] = {
-    name: tuple(map(_setting, written))
-    for name, *written in (
-        line.split() for line in _TABLE.replace("\n  ", " ").splitlines() if line
-    )
-}
-
-
-def folded(name: str) -> str:
-    """Return the form in which names are compared: clients may write `mesh_gateway`."""
-    return name.lower().replace("_", "")
+#: Kinds of configuration entries, and the objects in them -> their fields.
+SETTINGS: Final = parse_settings(_TABLE, PROXY_SETTINGS)

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.http.endpoints import catalog, query
+from registry.features.queries import endpoints
+from registry.http.endpoints import catalog
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers, header
@@ -21,7 +22,7 @@ UNKNOWN = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
 
 @pytest.fixture
 def api() -> Handlers:
-    return Handlers(make_facade(), catalog.routes, query.routes)
+    return Handlers(make_facade(), catalog.routes, endpoints.routes)
 
 
 async def create(api: Handlers, **body: Any) -> str:
@@ -285,7 +286,7 @@ class Lagging(InstantBackend):
 
 
 async def test_the_last_contact_is_milliseconds_in_the_header_nanoseconds_in_the_body() -> None:
-    api = Handlers(make_facade(backend=Lagging()), query.routes)
+    api = Handlers(make_facade(backend=Lagging()), endpoints.routes)
     await create(api)
     for path in ("execute", "explain"):
         response = await api.request("GET", f"/v1/query/q/{path}?stale")

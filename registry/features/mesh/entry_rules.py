@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from registry.state.mesh.settings import EntryFields
+from registry.values.proxy_settings import Settings
 from registry.values.quote import quote
 
 _ANY: Final = "*"
@@ -16,7 +16,7 @@ _LISTENER_PROTOCOLS: Final = ("tcp", "http", "http2", "grpc")
 _DOMAIN_BYTES_MAX, _LABEL_BYTES_MAX = 255, 63
 
 
-def config_entry_error(kind: str, name: str, settings: EntryFields) -> str | None:
+def config_entry_error(kind: str, name: str, settings: Settings) -> str | None:
     """The first error in an entry, or None. Other entries are not considered.
 
     `settings` must have the form in which the API shows them, so all values have the right type.
@@ -31,7 +31,7 @@ def config_entry_error(kind: str, name: str, settings: EntryFields) -> str | Non
 # Routers
 
 
-def _router(name: str, settings: EntryFields) -> Iterator[str]:
+def _router(name: str, settings: Settings) -> Iterator[str]:
     for at, route in enumerate(settings.get("Routes") or ()):
         http = (route.get("Match") or {}).get("HTTP")
         for error in _http_match(http or {}):
@@ -44,7 +44,7 @@ def _router(name: str, settings: EntryFields) -> Iterator[str]:
             )
 
 
-def _http_match(http: EntryFields) -> Iterator[str]:
+def _http_match(http: Settings) -> Iterator[str]:
     for field in ("PathExact", "PathPrefix"):
         path = http.get(field, "")
         if path and not path.startswith("/"):
@@ -75,7 +75,7 @@ def _one_way_each(matches: Any, what: str, ways: tuple[str, ...]) -> Iterator[st
 # Splitters
 
 
-def _splitter(name: str, settings: EntryFields) -> Iterator[str]:
+def _splitter(name: str, settings: Settings) -> Iterator[str]:
     splits = settings.get("Splits") or ()
     if not splits:
         yield "no splits configured"
@@ -97,7 +97,7 @@ def _splitter(name: str, settings: EntryFields) -> Iterator[str]:
 # Resolvers
 
 
-def _resolver(name: str, settings: EntryFields) -> Iterator[str]:
+def _resolver(name: str, settings: Settings) -> Iterator[str]:
     subsets = settings.get("Subsets") or {}
     for subset in subsets:
         if not subset:
@@ -132,7 +132,7 @@ def _subset_error(subset: str) -> str | None:
     return None
 
 
-def _redirect(name: str, redirect: EntryFields, subsets: EntryFields) -> Iterator[str]:
+def _redirect(name: str, redirect: Settings, subsets: Settings) -> Iterator[str]:
     if not redirect:
         yield "Redirect is empty"
     service, subset = redirect.get("Service", ""), redirect.get("ServiceSubset", "")
@@ -144,7 +144,7 @@ def _redirect(name: str, redirect: EntryFields, subsets: EntryFields) -> Iterato
         yield (f"Redirect.ServiceSubset {quote(subset)} is not a valid subset of {quote(service)}")
 
 
-def _failover(name: str, subset: str, there: EntryFields, subsets: EntryFields) -> Iterator[str]:
+def _failover(name: str, subset: str, there: Settings, subsets: Settings) -> Iterator[str]:
     if subset != _ANY and subset not in subsets:
         yield ": not a valid subset"
     if not there:
@@ -159,7 +159,7 @@ def _failover(name: str, subset: str, there: EntryFields, subsets: EntryFields) 
 # Gateways
 
 
-def _ingress(name: str, settings: EntryFields) -> Iterator[str]:
+def _ingress(name: str, settings: Settings) -> Iterator[str]:
     ports = set()
     for listener in settings.get("Listeners") or ():
         port = listener["Port"]
@@ -169,7 +169,7 @@ def _ingress(name: str, settings: EntryFields) -> Iterator[str]:
         yield from _listener(listener, is_tls=(settings.get("TLS") or {}).get("Enabled", False))
 
 
-def _listener(listener: EntryFields, *, is_tls: bool) -> Iterator[str]:
+def _listener(listener: Settings, *, is_tls: bool) -> Iterator[str]:
     protocol, services = listener["Protocol"], listener["Services"] or ()
     where = f"(listener on port {listener['Port']})"
     if protocol not in _LISTENER_PROTOCOLS:
@@ -195,7 +195,7 @@ def _listener(listener: EntryFields, *, is_tls: bool) -> Iterator[str]:
             yield from _host(host, is_tls=is_tls)
 
 
-def _ingress_service(service: EntryFields, protocol: str, where: str) -> Iterator[str]:
+def _ingress_service(service: Settings, protocol: str, where: str) -> Iterator[str]:
     name, hosts = service["Name"], service["Hosts"]
     if protocol == "tcp" and name == _ANY:
         yield f"Wildcard service name is only valid for protocol = 'http' {where}"
@@ -231,7 +231,7 @@ def _is_domain(host: str) -> bool:
     return host == "." or (fits and len(host.encode()) <= _DOMAIN_BYTES_MAX)
 
 
-def _terminating(name: str, settings: EntryFields) -> Iterator[str]:
+def _terminating(name: str, settings: Settings) -> Iterator[str]:
     seen = set()
     for service in settings.get("Services") or ():
         linked = service.get("Name", "")
@@ -249,7 +249,7 @@ def _terminating(name: str, settings: EntryFields) -> Iterator[str]:
 
 
 #: The rules of each kind. They yield the errors in the order in which the API checks them.
-_RULES: Final[Mapping[str, Callable[[str, EntryFields], Iterator[str]]]] = {
+_RULES: Final[Mapping[str, Callable[[str, Settings], Iterator[str]]]] = {
     "service-router": _router,
     "service-splitter": _splitter,
     "service-resolver": _resolver,

@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from registry.http.endpoints import config_entries
-from registry.state.mesh.entries import SetConfigEntry
+from registry.features.mesh import entry_endpoints
+from registry.features.mesh.entries import SetConfigEntry
 from registry.testing.handlers import Handlers
 from registry.testing.serving import make_facade
 
 
 @pytest.fixture
 def api() -> Handlers:
-    return Handlers(make_facade(), config_entries.routes)
+    return Handlers(make_facade(), entry_endpoints.routes)
 
 
 async def put(api: Handlers, kind: str, name: str = "web", /, **settings: Any) -> tuple[int, str]:

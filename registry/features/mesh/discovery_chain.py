@@ -17,11 +17,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from registry.state.mesh.settings import EntryFields
+from registry.values.proxy_settings import Settings
 from registry.values.quote import quote
 
 #: Returns the settings of an entry by kind and name, or None if it does not exist.
-FindEntry = Callable[[str, str], EntryFields | None]
+FindEntry = Callable[[str, str], Settings | None]
 
 _ROUTED_PROTOCOLS: Final = ("http", "http2", "grpc")
 #: The datacenter name used in all chains. It appears in error texts.
@@ -46,7 +46,7 @@ class _Target(NamedTuple):
         subset = f"{self.subset}." if self.subset else ""
         return f"{subset}{self.service}.{self.namespace}.{self.datacenter}"
 
-    def redirected(self, to: EntryFields, datacenter: str = "") -> _Target:
+    def redirected(self, to: Settings, datacenter: str = "") -> _Target:
         """The target of a redirect or failover. The subset is kept within the same service."""
         service = text_field(to, "Service") or self.service
         kept = self.subset if service == self.service else ""
@@ -61,24 +61,24 @@ class _Target(NamedTuple):
 # A snapshot of 0.x may have invalid entries. A value of the wrong type counts as missing.
 
 
-def text_field(settings: EntryFields, field: str) -> str:
+def text_field(settings: Settings, field: str) -> str:
     value = settings.get(field)
     return value if isinstance(value, str) else ""
 
 
-def object_field(settings: EntryFields, field: str) -> EntryFields:
+def object_field(settings: Settings, field: str) -> Settings:
     value = settings.get(field)
     return value if isinstance(value, dict) else {}
 
 
-def object_list_field(settings: EntryFields, field: str) -> list[EntryFields]:
+def object_list_field(settings: Settings, field: str) -> list[Settings]:
     value = settings.get(field)
     return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
 
 
-def destination_services(kind: str, name: str, settings: EntryFields) -> set[str]:
+def destination_services(kind: str, name: str, settings: Settings) -> set[str]:
     """The names of the services that an entry leads to."""
-    found: list[EntryFields] = []
+    found: list[Settings] = []
     if kind == "service-router":
         routes = object_list_field(settings, "Routes")
         found = [{"Service": name}, *(object_field(route, "Destination") for route in routes)]
@@ -104,7 +104,7 @@ def protocol_of(lookup: FindEntry, service: str) -> str:
     return (protocol or "tcp").lower()
 
 
-def validate_listeners(lookup: FindEntry, gateway: EntryFields) -> None:
+def validate_listeners(lookup: FindEntry, gateway: Settings) -> None:
     """Raises `ChainError` if a service of an ingress gateway lacks the protocol of its listener."""
     for listener in object_list_field(gateway, "Listeners"):
         wanted = text_field(listener, "Protocol")
@@ -174,7 +174,7 @@ class _ChainValidator:
         ]
         return node
 
-    def _split_or_resolve(self, service: str, to: EntryFields) -> str:
+    def _split_or_resolve(self, service: str, to: Settings) -> str:
         """The node for a service: its splitter, or its resolver if it has no splitter or if `to`
         selects a subset."""
         target = _target(service, to)
@@ -221,7 +221,7 @@ class _ChainValidator:
                 self._resolve(there, is_failover=True)
         return node
 
-    def _validate_external_service(self, target: _Target, resolver: EntryFields) -> None:
+    def _validate_external_service(self, target: _Target, resolver: Settings) -> None:
         """Raises `ChainError` for an external service with redirects, subsets or failover."""
         defaults = self._lookup("service-defaults", target.service) or {}
         if not text_field(defaults, "ExternalSNI"):
@@ -254,19 +254,19 @@ class _ChainValidator:
 _NOT_OF_EXTERNAL: Final = {"Redirect": "redirects", "Subsets": "subsets", "Failover": "failover"}
 
 
-def _target(service: str, to: EntryFields) -> _Target:
+def _target(service: str, to: Settings) -> _Target:
     namespace = text_field(to, "Namespace") or _NAMESPACE
     return _Target(service, text_field(to, "ServiceSubset"), namespace)
 
 
-def _validate_subset(target: _Target, resolver: EntryFields) -> None:
+def _validate_subset(target: _Target, resolver: Settings) -> None:
     if target.subset and target.subset not in object_field(resolver, "Subsets"):
         raise ChainError(
             f"service {quote(target.service)} does not have a subset named {quote(target.subset)}"
         )
 
 
-def _failover_targets(target: _Target, resolver: EntryFields) -> Iterator[_Target]:
+def _failover_targets(target: _Target, resolver: Settings) -> Iterator[_Target]:
     failover = object_field(resolver, "Failover")
     applies = target.subset if target.subset in failover else "*"
     to = object_field(failover, applies)

@@ -13,6 +13,16 @@ from typing import Any, Final
 import msgspec
 
 from registry.acl.rights import Need, Rights
+from registry.features.mesh.bodies import read_settings, schema_of, shown_settings
+from registry.features.mesh.discovery_chain import (
+    ChainError,
+    destination_services,
+    object_list_field,
+    validate_chain,
+    validate_listeners,
+)
+from registry.features.mesh.entry_rules import config_entry_error
+from registry.features.mesh.settings import SETTINGS
 from registry.state.access import (
     any_token,
     needs,
@@ -26,20 +36,11 @@ from registry.state.access.catalog import (
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog.health import InstanceHealth, ServiceHealth
 from registry.state.catalog.records import fold, service_topic
-from registry.state.mesh.bodies import read_settings, schema_of, shown_settings
-from registry.state.mesh.discovery_chain import (
-    ChainError,
-    destination_services,
-    object_list_field,
-    validate_chain,
-    validate_listeners,
-)
-from registry.state.mesh.entry_rules import config_entry_error
-from registry.state.mesh.settings import SETTINGS, EntryFields, folded
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
+from registry.values.proxy_settings import Settings, folded
 from registry.values.quote import quote
 
 _INDEX = "config-entries"
@@ -250,7 +251,7 @@ _OTHER_GATEWAY = {
 
 
 def _consistency_error(
-    reader: Reader, kind: str, name: str, settings: EntryFields | None
+    reader: Reader, kind: str, name: str, settings: Settings | None
 ) -> str | None:
     """The first contradiction between the entries if this one had these settings, or None.
 
@@ -258,7 +259,7 @@ def _consistency_error(
     """
 
     @cache  # the chains of many services use the same entries
-    def lookup(wanted_kind: str, wanted_name: str) -> EntryFields | None:
+    def lookup(wanted_kind: str, wanted_name: str) -> Settings | None:
         if (wanted_kind, fold(wanted_name)) == (kind, fold(name)):
             return settings
         found = ENTRIES.get(reader, wanted_kind, fold(wanted_name))

@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from registry.state.base import Refused
-from registry.state.catalog.commands import Register
-from registry.state.prepared import (
+from registry.features.queries.definitions import Failover, PreparedQuery, ServiceQuery, Template
+from registry.features.queries.state import (
     CreateQuery,
     DeleteQuery,
     ExecuteQuery,
@@ -16,13 +15,14 @@ from registry.state.prepared import (
     GetQuery,
     ListQueries,
     UpdateQuery,
-    query_error,
-    render_template,
 )
+from registry.features.queries.templates import render_template
+from registry.features.queries.validation import query_error
+from registry.state.base import Refused
+from registry.state.catalog.commands import Register
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import Topic
 from registry.values.catalog import Check, Service
-from registry.values.prepared_query import Failover, PreparedQuery, ServiceQuery, Template
 from support.state import Replica
 
 UNKNOWN_ID = "11111111-2222-3333-4444-555555555555"

@@ -9,8 +9,28 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.agent import prepared_queries
 from registry.errors import NoPath
+from registry.features.queries.access import validate_query_write
+from registry.features.queries.definitions import (
+    Failover,
+    FailoverTarget,
+    PreparedQuery,
+    ServiceQuery,
+    Template,
+)
+from registry.features.queries.execution import execute
+from registry.features.queries.state import (
+    CreateQuery,
+    DeleteQuery,
+    ExecuteQuery,
+    Execution,
+    ExplainQuery,
+    GetQuery,
+    ListQueries,
+    UpdateQuery,
+    modifiable,
+)
+from registry.features.queries.validation import query_error
 from registry.http import subjects
 from registry.http.api import (
     ApiRequest,
@@ -46,7 +66,6 @@ from registry.http.params import (
 )
 from registry.http.reads import (
     CONSISTENCY_NAMES,
-    NEAR_AGENT,
     answer,
     ask,
     read_response,
@@ -72,30 +91,9 @@ from registry.http.shapes.catalog_views import (
 )
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
-from registry.state.access.prepared import validate_query_write
-from registry.state.base import ReadOptions, ReadResult, Refused
+from registry.state.base import ReadResult, Refused
 from registry.state.catalog.health import InstanceHealth
-from registry.state.catalog.queries import FindAddress
-from registry.state.prepared import (
-    CreateQuery,
-    DeleteQuery,
-    ExecuteQuery,
-    Execution,
-    ExplainQuery,
-    GetQuery,
-    ListQueries,
-    UpdateQuery,
-    modifiable,
-    query_error,
-)
 from registry.values.durations import MILLISECOND
-from registry.values.prepared_query import (
-    Failover,
-    FailoverTarget,
-    PreparedQuery,
-    ServiceQuery,
-    Template,
-)
 
 routes = Routes()
 
@@ -345,24 +343,19 @@ def _found(request: ApiRequest, meta: ReadResult) -> Any:
 
 
 async def _execute(request: ApiRequest, name: str) -> ApiResponse:
-    node = request.agent.node_name
     limit = _LIMIT.of(request)
     near = NEAR.of(request)
     query = ExecuteQuery(
         name=name,
-        near=node if near in (NEAR_AGENT, "_ip") else near,
-        agent_node=node,
+        near=near,
+        agent_node=request.agent.node_name,
         connect=bool(_CONNECT.of(request)),
     )
     # Executing a query has no index to wait for.
     options = msgspec.structs.replace(request.options, min_index=0, wait_ms=0)
+    forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
     try:
-        ran = await prepared_queries.execute(request.agent, query, options)
-        found = ran.meta.value
-        is_by_address = isinstance(found, Execution) and (near or found.query.service.near) == "_ip"
-        if is_by_address and (owner := await _node_of_client(request, options)):
-            nearer = msgspec.structs.replace(query, near=owner)
-            ran = await prepared_queries.execute(request.agent, nearer, options)
+        ran = await execute(request.agent, query, options, forwarded or request.client[0])
     except NoPath as problem:
         raise refused_read(NO_PATH.error()) from problem
     meta = ran.meta
@@ -382,14 +375,6 @@ async def _execute(request: ApiRequest, name: str) -> ApiResponse:
         *_about_read(meta),
     )
     return read_response(query, meta, result)
-
-
-async def _node_of_client(request: ApiRequest, options: ReadOptions) -> str:
-    """Return the node that has the client's address, or "". It only decides an order."""
-    forwarded = request.headers.get("x-forwarded-for", "").partition(",")[0].strip()
-    query = FindAddress(address=forwarded or request.client[0])
-    nodes = (await request.agent.read(query, options)).value.nodes if query.address else ()
-    return nodes[0] if nodes else ""
 
 
 async def _explain(request: ApiRequest, name: str) -> ApiResponse:

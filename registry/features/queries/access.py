@@ -7,8 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.acl.rights import Rights
+from registry.features.queries.definitions import PreparedQuery
 from registry.state.access import has_right, validate_stored
-from registry.values.prepared_query import PreparedQuery
 
 #: Shown instead of a token.
 HIDDEN_TOKEN = "<hidden>"

@@ -6,22 +6,22 @@ from typing import Any
 
 import pytest
 
+from registry.features.mesh.discovery_chain import ChainError, validate_chain
+from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.state.base import Refused
-from registry.state.mesh.discovery_chain import ChainError, validate_chain
-from registry.state.mesh.entries import DeleteConfigEntry, SetConfigEntry
-from registry.state.mesh.settings import EntryFields
+from registry.values.proxy_settings import Settings
 from support.state import Replica
 
-Entries = dict[str, EntryFields]
+Entries = dict[str, Settings]
 
 HTTP: Entries = {"proxy-defaults/global": {"Config": {"protocol": "HTTP"}}}
 
 
-def splits(*services: str) -> EntryFields:
+def splits(*services: str) -> Settings:
     return {"Splits": [{"Weight": 1, "Service": each} for each in services]}
 
 
-def routes(*services: str) -> EntryFields:
+def routes(*services: str) -> Settings:
     return {"Routes": [{"Destination": {"Service": each}} for each in services]}
 
 
@@ -169,7 +169,7 @@ def replica() -> Replica:
     return Replica()
 
 
-def put(replica: Replica, key: str, settings: EntryFields) -> Any:
+def put(replica: Replica, key: str, settings: Settings) -> Any:
     kind, _, name = key.partition("/")
     command = SetConfigEntry(kind=kind, name=name, settings=dict(settings))
     return replica.apply(command)

@@ -1,0 +1,38 @@
+"""How a front end finds service instances by a kind of name that a feature defines.
+
+DNS answers `NAME.query.consul` in this way, and knows nothing of prepared queries. Features offer
+lookups through the hook `registry_instance_lookups`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+import msgspec
+
+from registry.agent.facade import AgentFacade
+from registry.state.base import ReadOptions, ReadResult
+from registry.state.catalog.health import InstanceHealth
+
+
+class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    client: str = ""  # its IP address, for lookups that sort by distance
+    only_passing: bool = False  # the front end's setting; a lookup may have its own
+
+
+class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The healthy instances for a name. The defaults describe a name that does not exist."""
+
+    instances: Sequence[InstanceHealth] = ()
+    is_sorted: bool = False  # otherwise the front end may shuffle them
+    datacenter: str = ""  # of the instances; "" = the one that was asked
+    ttl_ns: int | None = None  # None = the front end's TTL for `service`
+    service: str = ""
+    has_names_below: bool = False  # without instances: other names may end with ".NAME"
+    read: ReadResult | None = None  # tells how stale the result is
+
+
+#: Reads with the token and in the datacenter of the facade. Raises the errors of
+#: `AgentFacade.read`, `Rejected` for an invalid name, and `Unavailable`.
+InstanceLookup = Callable[[AgentFacade, LookupRequest, ReadOptions], Awaitable[LookupResult]]

@@ -1,0 +1,18 @@
+"""Finds the ingress gateways of a service, for names like `SERVICE.ingress.consul`."""
+
+from __future__ import annotations
+
+from registry.agent.facade import AgentFacade
+from registry.agent.lookups import LookupRequest, LookupResult
+from registry.features.mesh.entries import IngressHealth
+from registry.state.base import ReadOptions
+from registry.values.catalog import CRITICAL
+
+
+async def find_gateways(
+    agent: AgentFacade, request: LookupRequest, options: ReadOptions
+) -> LookupResult:
+    query = IngressHealth(service=request.name, passing_only=request.only_passing)
+    read = await agent.read(query, options)
+    found = [each for each in read.value if all(check.status != CRITICAL for check in each.checks)]
+    return LookupResult(read=read, instances=found, service=request.name)

@@ -1,0 +1,41 @@
+"""Finds the instances of a prepared query, for names like `NAME.query.consul`."""
+
+from __future__ import annotations
+
+from registry.agent.facade import AgentFacade
+from registry.agent.lookups import LookupRequest, LookupResult
+from registry.errors import Rejected, Unavailable
+from registry.features.queries.execution import execute
+from registry.features.queries.state import ExecuteQuery, HasQueriesBelow
+from registry.state.base import ReadOptions, Refused
+from registry.values.durations import parse_duration
+
+
+async def find_instances(
+    agent: AgentFacade, request: LookupRequest, options: ReadOptions
+) -> LookupResult:
+    query = ExecuteQuery(name=request.name, agent_node=agent.node_name)
+    ran = await execute(agent, query, options, request.client)
+    found = ran.meta.value
+    if isinstance(found, Refused):
+        raise Rejected(found.reason)
+    if found is None or not found.instances:
+        if ran.has_failed:
+            raise Unavailable("a failover datacenter of the query does not answer")
+        below = await agent.read(HasQueriesBelow(name=request.name), options)
+        return LookupResult(read=ran.meta, has_names_below=below.value)
+    return LookupResult(
+        read=ran.meta,
+        instances=found.instances,
+        is_sorted=bool(found.query.service.near) and not ran.failovers,
+        datacenter=ran.datacenter.lower(),
+        ttl_ns=_ttl_ns(found.query.dns_ttl),
+        service=found.query.service.service,
+    )
+
+
+def _ttl_ns(text: str) -> int | None:
+    try:
+        return parse_duration(text)
+    except ValueError:  # the query has no TTL, or an invalid one
+        return None

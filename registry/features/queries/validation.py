@@ -1,0 +1,66 @@
+"""Validates the definition of a query.
+
+It happens before the proposal, because the rules for patterns can differ between versions.
+"""
+
+from __future__ import annotations
+
+from registry.features.queries.access import HIDDEN_TOKEN
+from registry.features.queries.definitions import PREFIX_TEMPLATE, PreparedQuery
+from registry.features.queries.templates import render_template
+from registry.state.regexp import PatternError, compile_pattern
+from registry.values.catalog import metadata_error
+from registry.values.durations import parse_duration
+
+
+def query_error(query: PreparedQuery) -> str | None:
+    """The error in a definition, or None."""
+    if error := _service_error(query) or _dns_error(query.dns_ttl):
+        return f"Invalid prepared query: {error}"
+    if error := _template_error(query):
+        return f"failed compiling template: {error}"
+    return None
+
+
+def _service_error(query: PreparedQuery) -> str | None:
+    if not query.name and not query.template.type and not query.session:
+        return "Must be bound to a session"
+    if query.token == HIDDEN_TOKEN:
+        return (
+            f"Bad Token '{HIDDEN_TOKEN}', "
+            "it looks like a query definition with a redacted token was submitted"
+        )
+    if not query.service.service:
+        return "Must provide a Service name to query"
+    nearest = query.service.failover.nearest_n
+    if nearest < 0:
+        return f"Bad NearestN '{nearest}', must be >= 0"
+    return metadata_error(query.service.node_meta or {}, allow_reserved=True)
+
+
+def _dns_error(ttl: str) -> str | None:
+    if not ttl:
+        return None
+    try:
+        ttl_ns = parse_duration(ttl)
+    except ValueError as problem:
+        return f"Bad DNS TTL '{ttl}': {problem}"
+    return f"DNS TTL '{ttl_ns}', must be >=0" if ttl_ns < 0 else None
+
+
+def _template_error(query: PreparedQuery) -> str | None:
+    template = query.template
+    if not template.type:
+        return None
+    if template.type != PREFIX_TEMPLATE:
+        return f"Bad Template.Type '{template.type}'"
+    try:
+        if template.regexp:
+            compile_pattern(template.regexp)
+    except PatternError as problem:
+        return f"Bad Regexp: error parsing regexp: {problem}"
+    try:
+        render_template(query, query.name)
+    except ValueError as problem:
+        return str(problem)
+    return None

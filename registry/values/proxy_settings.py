@@ -1,0 +1,75 @@
+"""The fields of a service's `Proxy` and `Connect`, in the order and spelling of the API.
+
+Bodies are read, settings shown, filters checked and the API described by this one table. A field is
+`Name:kind`, without a kind a text. `[kind]` is a list, `{kind}` a map, and a name with a capital is
+an object from an earlier line. `!` marks fields that are shown even if they are not set.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+#: The values of an object, in the spelling of the API.
+Settings = Mapping[str, Any]
+
+_TABLE: Final = """
+MeshGateway Mode
+ExposedPath ListenerPort:int Path LocalPathPort:int Protocol ParsedFromCheck:bool
+Expose Checks:bool Paths:[ExposedPath]
+TransparentProxy OutboundListenerPort:int DialedDirectly:bool
+Upstream DestinationType DestinationNamespace DestinationName Datacenter LocalBindAddress
+  LocalBindPort:int Config:{any} MeshGateway:MeshGateway
+Proxy DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort:int
+  LocalServiceSocketPath Mode TransparentProxy:TransparentProxy Config:{any} Upstreams:[Upstream]
+  MeshGateway:MeshGateway Expose:Expose
+Connect Native:bool SidecarService:any
+"""
+
+
+class Setting(NamedTuple):
+    """A field of an object. `many` is "[" for a list, "{" for a map, and "" for a single value."""
+
+    name: str
+    kind: str
+    many: str
+    is_always_shown: bool
+    fields: tuple[Setting, ...]  # of the kind; empty unless it is an object
+
+    def as_type(
+        self, of: Callable[[str], T], list_of: Callable[[T], T], map_of: Callable[[T], T]
+    ) -> T:
+        """Describe the field's type, from the description of its kind."""
+        one = of(self.kind)
+        return list_of(one) if self.many == "[" else map_of(one) if self.many else one
+
+
+#: Objects -> their fields.
+SettingsTable = Mapping[str, tuple[Setting, ...]]
+
+
+def parse_settings(text: str, known: SettingsTable) -> SettingsTable:
+    """Return the `known` objects, and those that the lines of `text` describe."""
+    table = dict(known)
+    for name, *written in map(str.split, filter(None, text.replace("\n  ", " ").splitlines())):
+        table[name] = tuple(_setting(each, table) for each in written)
+    return table
+
+
+def _setting(written: str, table: SettingsTable) -> Setting:
+    name, _, kind = written.removesuffix("!").partition(":")
+    many = kind[0] if kind[:1] in ("[", "{") else ""
+    kind = kind.strip("[]{}") or "text"
+    return Setting(
+        name, kind, many, written.endswith("!"), table[kind] if kind[0].isupper() else ()
+    )
+
+
+PROXY_SETTINGS: Final = parse_settings(_TABLE, {})
+
+
+def folded(name: str) -> str:
+    """Return the form in which names are compared: clients may write `mesh_gateway`."""
+    return name.lower().replace("_", "")
