@@ -27,7 +27,7 @@ from typing import NamedTuple
 from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.usage_reports import UsageReports
+from registry.agent.access.used_rights import UsedRights
 from registry.agent.clock import LoopClock
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
@@ -43,7 +43,6 @@ from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
-from registry.agent.protocols import Backend, RightsSource
 from registry.agent.reloading import Reloader
 from registry.agent.server_or_client import AgentRole, ClientRole, ServerRole, open_store
 from registry.agent.telemetry.metrics import Metrics
@@ -153,7 +152,10 @@ class AgentParts:
         config, tokens, metrics = resources.config, resources.tokens, resources.metrics
         node_id, data_dir, pools = resources.node_id, resources.data_dir, role.pools
         self._role, self._plugins = role, resources.plugins
-        resolver = _resolver(resources, role.backend)
+        used_rights = UsedRights(resources.observer, role.backend) if resources.observer else None
+        resolver = None
+        if config.acl.enabled:
+            resolver = TokenResolver(config, tokens, role.backend, metrics, used_rights=used_rights)
         self.local = LocalState(
             config,
             self._plugins.check_type,
@@ -198,6 +200,7 @@ class AgentParts:
             datacenters=role.datacenters,
             tokens=tokens,
             resolver=resolver,
+            used_rights=used_rights,
             answer_source=role.server.answer_source if isinstance(role, ServerRole) else None,
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
@@ -293,15 +296,6 @@ class AgentParts:
         self.facade.wants_origin = _wants_origin(self.facade.config, self._plugins)
         self.facade.fields_changed()
         self._config_changed()
-
-
-def _resolver(resources: Resources, backend: Backend) -> RightsSource | None:
-    if not resources.config.acl.enabled:
-        return None
-    reports = UsageReports(resources.observer, backend) if resources.observer else None
-    return TokenResolver(
-        resources.config, resources.tokens, backend, resources.metrics, reports=reports
-    )
 
 
 def _wants_origin(config: AgentConfig, plugins: Plugins) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 
 from registry.acl.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 from registry.agent.access.tokens import AgentTokens
+from registry.agent.access.used_rights import UsedRights
 from registry.agent.gossip.events import Events, EventsElsewhere, LocalEvents
 from registry.agent.local.state import LocalState
 from registry.agent.process.logs import LogTap
@@ -59,6 +60,8 @@ class AgentFacade:
     tokens: AgentTokens = field(default_factory=AgentTokens)
     #: None while access control is off.
     resolver: RightsSource | None = None
+    #: None unless this agent records the use of rights.
+    used_rights: UsedRights | None = None
     #: None on a client agent, which has no state to keep answers from.
     answer_source: AnswerSource | None = None
     #: The token with which this facade acts; "" is anonymous.

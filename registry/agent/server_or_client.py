@@ -289,7 +289,13 @@ class ServerRole(AgentRole):
             }
             leader_tasks = [each.run for each in plugins.leader_tasks()]
             self.server = build_server(
-                settings, store, machine, host, calls=calls, leader_tasks=leader_tasks
+                settings,
+                store,
+                machine,
+                host,
+                calls=calls,
+                leader_tasks=leader_tasks,
+                extend=lambda parts: plugins.from_features("registry_server", server=parts),
             )
         except BaseException:
             self._store.close()

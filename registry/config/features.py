@@ -19,6 +19,7 @@ def without_disabled_features(
     Where security depends on the feature, a rule refuses the configuration instead.
     """
     asking = {
+        "acl": {"acl.record_usage": config.acl.record_usage},
         "dns": {
             "ports.dns": given.get("ports", {}).get("dns", 0) > 0,
             "addresses.dns": config.addresses.dns,

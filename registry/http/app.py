@@ -16,7 +16,6 @@ from starlette.types import Receive, Scope, Send
 from registry.agent.facade import AgentFacade
 from registry.config.web_ui import serves_ui, ui_path
 from registry.http import openapi
-from registry.http.acl import cluster, explain, legacy, login, policies, rules, templates, tokens
 from registry.http.api import Routes
 from registry.http.asgi import ConnectionRules, respond
 from registry.http.endpoints import (
@@ -74,14 +73,6 @@ TABLES: tuple[Routes, ...] = (
     status.routes,
     stream.routes,
     txn.routes,
-    cluster.routes,
-    explain.routes,
-    legacy.routes,
-    login.routes,
-    policies.routes,
-    rules.routes,
-    templates.routes,
-    tokens.routes,
     actions.routes,
     ui_catalog.routes,
     console.routes,

@@ -91,6 +91,7 @@ class Refusal(msgspec.Struct, frozen=True):
         return r"[\s\S]*".join(_SYNTAX.sub(r"\\\g<0>", part) for part in self.text.split("…"))
 
 
+ACL_DISABLED: Final = Refusal(401, "ACL support disabled")
 _UNCLEAR_FLAG: Final = Refusal(400, "Invalid value for ?…: it has to be either true or false")
 
 

@@ -68,3 +68,13 @@ def registry_state_gauges() -> Iterable[Any]:
     Called once, on servers. The functions run when metrics are read and the state has changed.
     """
     raise NotImplementedError
+
+
+@hookspec
+def registry_server(server: Any) -> Iterable[Any]:
+    """Return `ServerExtension` objects: calls, preparations of writes and leader tasks that need
+    more of a server than its state. `server` is a `registry.server.extensions.ServerParts`.
+
+    Called once on each server, before it runs.
+    """
+    raise NotImplementedError

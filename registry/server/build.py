@@ -5,6 +5,7 @@ Each step uses only the parts of earlier steps:
     core        network, consensus, members, proposals, forwarding
     access      how writes, reads and calls are checked, with or without access control
     cluster     joining, leaving, autopilot and the reconciliation of members
+    features    what the built-in features add
     requests    the table of calls, the routers, and the RPC endpoint
     leader      the list of tasks that run while this server leads
 """
@@ -25,21 +26,20 @@ from registry.server.access.calls import CheckedCalls
 from registry.server.access.gate import Gate, GrantSource
 from registry.server.access.mixed import OtherGates
 from registry.server.access.unchecked import UncheckedCalls, UncheckedWrites
-from registry.server.access.usage_calls import UsageHandlers
 from registry.server.access.writes import CheckedWrites
-from registry.server.acl.duties import AclBootstrap, StoredGrants, reap_tokens
 from registry.server.acl.secondary import SecondaryAcl, SecondaryReads
 from registry.server.acl.settings import AclSettings
+from registry.server.acl.stored_grants import StoredGrants
 from registry.server.autopilot import Autopilot
 from registry.server.bootstrap import Bootstrap
 from registry.server.change_feed import ChangeFeed
 from registry.server.datacenters import DatacenterClients
 from registry.server.departure import Departure
 from registry.server.expiry import SessionExpiry
+from registry.server.extensions import Extender, ServerExtension, ServerParts
 from registry.server.host import CallTable, Host, LeaderTask, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, Task
 from registry.server.levels import FeatureLevels
-from registry.server.login.logins import Logins
 from registry.server.members import Members
 from registry.server.migration import Migrations
 from registry.server.proposals import Preparations, Proposer, WritePreparation
@@ -58,11 +58,8 @@ from registry.server.routing import (
     WriteRouter,
 )
 from registry.server.rpc.calls import (
-    AclBootstrapCall,
-    AclReplicationCall,
     CallHandlers,
     LeavingCall,
-    LoginCall,
     MigrateCall,
     MovedCall,
     PeersCall,
@@ -77,7 +74,6 @@ from registry.server.rpc_handlers import (
     DISABLED,
     ClusterHandlers,
     DatacenterHandlers,
-    acl_replication,
 )
 from registry.server.secrets.keeper import SecretKeeper
 from registry.server.server import Server
@@ -90,7 +86,6 @@ from registry.state.machine import StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
 from registry.storage.store import Store
-from registry.values.publisher import Publisher
 
 
 def build_server(
@@ -101,11 +96,14 @@ def build_server(
     *,
     calls: CallTable | None = None,
     leader_tasks: Sequence[LeaderTask] = (),
+    extend: Extender = lambda parts: (),
     rng: random.Random | None = None,
 ) -> Server:
     """Return a server that has bound its port and is ready for `run`.
 
     `machine` has the state in `store`. `calls` and `leader_tasks` are added to the server's own.
+    `extend` returns what the features add.
+
     Raises `ConfigError` if the port is in use, and `StorageError` if the store belongs to another
     server.
     """
@@ -115,11 +113,15 @@ def build_server(
     state, reads = access.state, access.reads
     reads.failures.subscribe(host.on_failure)
 
+    extensions = extend(_parts(core, access))
+
     handlers: CallHandlers = {
         **_own_handlers(core, access, cluster),
+        **{kind: answer for each in extensions for kind, answer in each.calls.items()},
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
-    write_router = WriteRouter(access.local_writes, core.forwarding)
+    preparation = _write_preparation(core, extensions)
+    write_router = WriteRouter(access.local_writes(preparation), core.forwarding)
     read_router = ReadRouter(access.local_reads, core.forwarding, core.driver, core.count_query)
     call_router = CallRouter(access.local_calls(handlers, read_router), core.forwarding)
     rpc = core.network.rpc
@@ -145,6 +147,7 @@ def build_server(
             partial(drop_abandoned, machine, state.propose),
             cluster.confirmation.run,
             *access.leader_tasks,
+            *(task for each in extensions for task in each.leader_tasks),
             *(partial(task, state) for task in leader_tasks),
         ),
     )
@@ -174,7 +177,7 @@ def build_server(
         reconciler=cluster.reconciler,
         sessions=sessions,
         admit=core.admit,
-        use_plugins=core.plugin_changes.publish,
+        use_plugins=core.use_plugins,
         tasks=(
             core.network.run,
             core.driver.run,
@@ -225,8 +228,7 @@ class _Core:
         self.count_query = recorder.counter("rpc.query").add
         self.feed = ChangeFeed(machine, self.proposer.propose, host.plugins.sinks, host.show_record)
         self.validators = Validators(host.plugins.validators)
-        self.plugin_changes = Publisher[ServerPlugins]()
-        self.plugin_changes.subscribe(self._use_plugins)
+        self.plugins = host.plugins
 
     def admit(self, request: object, consistency: str) -> None:
         self.host.limit(request, consistency, self.driver.is_leader)
@@ -244,7 +246,8 @@ class _Core:
 
         applied.add_done_callback(announce)
 
-    def _use_plugins(self, plugins: ServerPlugins) -> None:
+    def use_plugins(self, plugins: ServerPlugins) -> None:
+        self.plugins = plugins
         self.feed.replace(plugins.sinks)
         self.validators.active = plugins.validators
 
@@ -285,11 +288,12 @@ class _Access:
     gate: Gate | None
     reads: Reads
     state: ReplicatedState
-    local_writes: LocalWrites
+    #: Makes the check of writes, once the features have added their preparations.
+    local_writes: Callable[[WritePreparation], LocalWrites]
     local_reads: LocalReads
     #: Makes the check of calls, once their table is complete.
     local_calls: Callable[[CallHandlers, ReadRouter], LocalCalls]
-    handlers: CallHandlers
+    secondary: SecondaryAcl | None
     tasks: Sequence[Task]
     leader_tasks: Sequence[Task]
 
@@ -298,15 +302,16 @@ def _unchecked_access(core: _Core) -> _Access:
     driver, others = core.driver, core.other_gates
     core.members.changes.subscribe(others.member_changed)
     reads, state = _reads(core, None)
-    preparation = _write_preparation(core, {})
     return _Access(
         gate=None,
         reads=reads,
         state=state,
-        local_writes=UncheckedWrites(driver, others, core.validators, preparation.propose),
+        local_writes=lambda preparation: UncheckedWrites(
+            driver, others, core.validators, preparation.propose
+        ),
         local_reads=reads,
         local_calls=lambda handlers, _: UncheckedCalls(others, handlers),
-        handlers={AclReplicationCall: partial(acl_replication, driver, None)},
+        secondary=None,
         tasks=(),
         leader_tasks=(),
     )
@@ -333,19 +338,16 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         key_list_policy=acl.key_list_policy,
     )
     reads, state = _reads(core, gate)
-    logins = Logins(state, host.plugins.login_types, datacenter, secondary)
-    core.plugin_changes.subscribe(logins.use_plugins)
-    replication = secondary.replication if secondary else None
     return _Access(
         gate=gate,
         reads=reads,
         state=state,
-        local_writes=CheckedWrites(
+        local_writes=lambda preparation: CheckedWrites(
             consensus=driver,
             state=state,
             gate=gate,
             validators=core.validators,
-            preparation=_write_preparation(core, logins.preparations()),
+            preparation=preparation,
             primary=secondary,
         ),
         local_reads=(
@@ -360,13 +362,9 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
             is_leaving=core.departure.is_confirmed,
             is_secondary=secondary is not None,
         ),
-        handlers={
-            LoginCall: logins.login,
-            AclBootstrapCall: (secondary or AclBootstrap(state, acl)).bootstrap,
-            AclReplicationCall: partial(acl_replication, driver, replication),
-        },
+        secondary=secondary,
         tasks=[secondary.grants.run] if secondary else [],
-        leader_tasks=(keep_current, partial(reap_tokens, machine, propose)),
+        leader_tasks=[keep_current],
     )
 
 
@@ -384,7 +382,21 @@ def _reads(core: _Core, gate: Gate | None) -> tuple[Reads, ReplicatedState]:
     )
 
 
-def _write_preparation(core: _Core, more: Preparations) -> WritePreparation:
+def _parts(core: _Core, access: _Access) -> ServerParts:
+    return ServerParts(
+        settings=core.settings,
+        state=access.state,
+        consensus=core.driver,
+        members=core.members,
+        peers=core.peers,
+        plugins=lambda: core.plugins,
+        observer=core.host.observer,
+        secondary=access.secondary,
+    )
+
+
+def _write_preparation(core: _Core, extensions: Sequence[ServerExtension]) -> WritePreparation:
+    more = {kind: prepare for each in extensions for kind, prepare in each.preparations.items()}
     restore = partial(prepare_restore, core.machine, validate_level=core.levels.validate)
     preparations: Preparations = {SwitchState: restore, **more}
     return WritePreparation(core.driver, core.levels, core.proposer, preparations)
@@ -455,8 +467,6 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         **DISABLED,
         **of_cluster.handlers(),
         **DatacenterHandlers(core.datacenters, core.host.gossip).handlers(),
-        **UsageHandlers(driver, members, peers, core.host.observer).handlers(),
         **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
         LeavingCall: core.departure.answer,
-        **access.handlers,
     }

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, TypeGuard
 
-from registry.errors import NotLeader
+from registry.errors import NotLeader, Rejected
 from registry.server.consensus import Consensus
 from registry.server.large_nodes import propose_in_groups
 from registry.server.levels import FeatureLevels
@@ -128,10 +128,13 @@ class WritePreparation:
     proposer: Proposer
     preparations: Preparations
 
+    def __post_init__(self) -> None:
+        assert all(kind.needs_preparation for kind in self.preparations), "it would never run"
+
     def propose(self, command: Command, checked: set[str] | None = None) -> Awaitable[Any]:
         """Like `Proposer.propose`. A dry run proposes nothing."""
         is_dry_run = command.origin is not None and command.origin.is_dry_run
-        if is_dry_run or type(command) in self.preparations:
+        if is_dry_run or command.needs_preparation:
             return self._prepare(command, checked, is_dry_run=is_dry_run)
         return self.proposer.propose(command, checked)
 
@@ -143,6 +146,8 @@ class WritePreparation:
         self.levels.validate(needed_level(command))
         if is_dry_run:
             return self.proposer.dry_run(command)
+        if type(command) not in self.preparations:
+            raise Rejected("the feature that checks this write is off on the leader")
         prepared = await self.preparations[type(command)](command)
         if isinstance(prepared, Refused):
             return prepared

@@ -17,10 +17,9 @@ import msgspec
 from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
-from registry.server.acl.replication import AclReplication
 from registry.server.autopilot import Autopilot, AutopilotReport, min_quorum
 from registry.server.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, PeersAnswer, peers_answer
-from registry.server.consensus import ClusterConsensus, Consensus, log_status
+from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.members import Members
@@ -31,7 +30,6 @@ from registry.server.rpc.peers import Peers
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
 from registry.state.operator import AutopilotSettings
-from registry.values.acl import AclReplicationStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,22 +177,12 @@ class DatacenterHandlers:
         self.gossip.fire(call.name, call.payload)
 
 
-async def acl_replication(
-    consensus: Consensus, replication: AclReplication | None, call: calls.AclReplicationCall
-) -> AclReplicationStatus:
-    if not consensus.is_leader:
-        raise NotLeader(consensus.leader_id)
-    return replication.status if replication else AclReplicationStatus()
-
-
 async def _reject(reason: str, call: object) -> NoReturn:
     raise Rejected(reason)
 
 
-#: The answers of a server on which access control, or the issuing of certificates, is off.
+#: The answers of a server that issues no certificates.
 DISABLED: Final[CallHandlers] = {
-    calls.LoginCall: partial(_reject, "ACL support disabled"),
-    calls.AclBootstrapCall: partial(_reject, "ACL support disabled"),
     calls.CertificateCall: partial(_reject, calls.NO_ISSUER),
     calls.AuthorityCall: partial(_reject, calls.NO_ISSUER),
 }

@@ -158,6 +158,9 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
     #: Whether `registry.state.limits` applies. False for a command that only names what is stored,
     #: which may have any size in a snapshot of 0.x.
     has_size_limits: ClassVar[bool] = True
+    #: Whether the leader must check or complete the command before it proposes it
+    #: (`registry.server.proposals.WritePreparation`). A leader that cannot do so refuses it.
+    needs_preparation: ClassVar[bool] = False
 
     #: The leader's wall clock when it proposed the command, in ms since 1970; 0 = not stamped yet.
     now_ms: TimeMs = 0

@@ -34,7 +34,7 @@ from registry.state import (
     times,
     txn,
 )
-from registry.state.acl import explaining, grants, legacy, login, policies, replicas, setup, tokens
+from registry.state.acl import grants, replicas, setup
 from registry.state.acl import tables as acl_tables
 from registry.state.backup import restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
@@ -88,13 +88,8 @@ SCHEMA: Final = Schema(
     sinks,
     plugin_store,
     times,
-    explaining,
     grants,
-    login,
-    policies,
-    tokens,
     setup,
-    legacy,
     replicas,
 )
 

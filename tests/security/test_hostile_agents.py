@@ -15,11 +15,11 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from msgspec.structs import replace
 
 from registry.errors import NoPath, RemoteProtocolError
+from registry.features.acl.state.bootstrap import BootstrapAcl
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.server.acl import secondary
 from registry.server.server import Server
 from registry.state.acl.replicas import Replicas, StoreReplicas
-from registry.state.acl.setup import BootstrapAcl
 from registry.state.base import Refused
 from support.authorities import FileAuthority
 from support.guarded import ACL, guarded_agent

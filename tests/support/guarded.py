@@ -86,9 +86,11 @@ async def guarded_agent(
     plugins: Mapping[str, object] | None = None,
     arguments: Sequence[str] = ("-dev",),
     data_dir: Path | None = None,
+    selection: Mapping[str, object] | None = None,
     **config: object,
 ) -> AsyncIterator[Guarded]:
-    settings = {"acl": ACL, **config}
+    """`selection` is the section `plugins` of the configuration."""
+    settings = {"acl": ACL, "plugins": selection or {}, **config}
     async with agent_in_process(
         plugins, config=settings, arguments=arguments, data_dir=data_dir
     ) as agent:

@@ -7,10 +7,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from registry.state.acl import legacy, login, policies, replicas, setup, tokens
+from registry.features.acl.state import bootstrap, legacy, login, policies, tokens
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
+from registry.state.acl import replicas, setup
 from registry.state.base import Command
 from registry.values.acl import AclLink, AclRole, Policy, Token
-from registry.values.login import AclAuthMethod, BindingRule
 from support.state import START_MS
 
 ACL_IDS: Final = tuple(f"ac000000-0000-4000-8000-00000000000{number}" for number in range(2))
@@ -40,7 +41,7 @@ def _one_of_each(chance: random.Random, number: int) -> list[Command]:
     rule = BindingRule(auth_method=name, bind_type="role", bind_name=name)
     return [
         setup.SetUpAcl(master_secret=secret, **new),
-        setup.BootstrapAcl(**new),
+        bootstrap.BootstrapAcl(**new),
         policies.SetPolicy(policy=replace(policy, id=one(("", some_id))), new_id=some_id),
         policies.SetRole(role=replace(role, id=one(("", some_id))), new_id=some_id),
         policies.DeletePolicy(id=some_id),

@@ -27,7 +27,7 @@ from typing import Final
 from registry.acl.rights import NO_RIGHTS, Rights
 from registry.acl.rules import AclRule
 from registry.agent.access.tokens import AgentTokens
-from registry.agent.access.usage_reports import UsageReports
+from registry.agent.access.used_rights import UsedRights
 from registry.agent.clock import Clock, LoopClock, pause
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
@@ -71,7 +71,7 @@ class TokenResolver:
         backend: Backend,
         recorder: Recorder | None = None,
         clock: Clock | None = None,
-        reports: UsageReports | None = None,
+        used_rights: UsedRights | None = None,
     ) -> None:
         self._acl, self._is_server = config.acl, config.server
         self._datacenter = config.datacenter
@@ -79,7 +79,7 @@ class TokenResolver:
         self._tokens, self._backend, self._count = tokens, backend, recorder.count
         self._time_resolving = recorder.timer("acl.ResolveToken").add
         self._clock = clock or LoopClock()
-        self._reports = reports
+        self._used_rights = used_rights
         self._master_rights = _master_rights(config.node_name)
         self._kept = BoundedDict[str, _Kept](KEPT_MAX)
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
@@ -94,8 +94,6 @@ class TokenResolver:
         """Follow and renew tokens until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._followers.run())
-            if self._reports is not None:
-                group.create_task(self._reports.run())
             while True:
                 group.create_task(self._renew(await self._renewals.get()))
 
@@ -195,7 +193,7 @@ class TokenResolver:
     def _compile(self, grant: Grant, token: str) -> Rights:
         default_policy = "deny" if grant.denies_by_default else self._acl.default_policy
         rights = rights_of(grant, default_policy, self._datacenter)
-        return rights if self._reports is None else self._reports.watched(rights, token)
+        return rights if self._used_rights is None else self._used_rights.watched(rights, token)
 
     # Changes
 

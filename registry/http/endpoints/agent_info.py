@@ -24,7 +24,6 @@ from registry.agent.process.logs import LogTap
 from registry.config.log_levels import level_of
 from registry.config.reload_plan import ReloadItem, ReloadReport
 from registry.errors import ConfigError, NotFound, RegistryError
-from registry.http.acl.common import DISABLED
 from registry.http.api import (
     TEXT_TYPE,
     ApiRequest,
@@ -37,6 +36,7 @@ from registry.http.api import (
 from registry.http.bodies import json_body
 from registry.http.endpoints.coordinate import CoordinateView, point_view
 from registry.http.operations import (
+    ACL_DISABLED,
     ACL_HEADERS,
     EACH,
     OPEN,
@@ -352,11 +352,11 @@ _TOKEN = json_body({"type": "object", "properties": {"Token": TEXT}})
 _UNKNOWN_KIND = Refusal(404, 'Token "…" is unknown')
 
 
-@routes.put("/v1/agent/token/", _KIND, _TOKEN, DISABLED, _UNKNOWN_KIND, AGENT_WRITE)
+@routes.put("/v1/agent/token/", _KIND, _TOKEN, ACL_DISABLED, _UNKNOWN_KIND, AGENT_WRITE)
 async def set_token(request: ApiRequest) -> None:
     """Replace one of the agent's own tokens."""
     if not request.agent.config.acl.enabled:
-        raise DISABLED.error()
+        raise ACL_DISABLED.error()
     (await request.agent.rights()).enforced.validate("agent", request.agent.node_name, "write")
     given = await read_body(request, fields(token=text), "api.AgentToken")
     if (kind := _TOKEN_KINDS.get(request.argument)) is None:

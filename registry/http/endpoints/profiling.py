@@ -9,9 +9,8 @@ from __future__ import annotations
 import re
 import sys
 
-from registry.http.acl.common import DISABLED
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
-from registry.http.operations import PLAIN_TEXT, Guard, Refusal, argument
+from registry.http.operations import ACL_DISABLED, PLAIN_TEXT, Guard, Refusal, argument
 
 routes = Routes()
 
@@ -23,12 +22,12 @@ _GUARD = Guard("operator", "", "read", Refusal(403))
 _SECRET_FLAGS = re.compile("(\0--?(?:encrypt|hcl)[=\0])[^\0]*")
 
 
-@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE, _GUARD)
-@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, DISABLED, UNKNOWN_PROFILE, _GUARD)
+@routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _GUARD)
+@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _GUARD)
 async def profile(request: ApiRequest) -> ApiResponse:
     """Return a profile of the agent's process; only `cmdline` exists."""
     if not request.agent.config.enable_debug and not request.agent.config.acl.enabled:
-        raise DISABLED.error()
+        raise ACL_DISABLED.error()
     if PROFILE.of(request) != "cmdline":
         raise UNKNOWN_PROFILE.error()
     return text_response(_SECRET_FLAGS.sub(r"\1hidden", "\0".join(sys.argv)))

@@ -1,4 +1,5 @@
-"""A server's work for the state of access control: setup, expiry and replication.
+"""Where a server finds the grants of tokens: in its own state, or in the primary datacenter.
 
-`registry.server.access` decides requests. This package is only imported if access control is on.
+`registry.server.access` decides requests with them. Replication is a part of enforcement: without
+it, a token or a rule that was revoked in the primary would stay valid in the other datacenters.
 """

@@ -24,27 +24,16 @@ from registry.server.datacenters import RemoteBackend
 from registry.server.reading.long_reads import answer_on_snapshot
 from registry.server.reading.reads import Reads
 from registry.server.restores import WriteCommand
-from registry.server.rpc.calls import AclBootstrapCall, RelayCall
+from registry.server.rpc.calls import RelayCall
 from registry.state.acl.grants import Grant, ResolveToken
-from registry.state.acl.policies import GetPolicy, GetRole
 from registry.state.acl.tables import AclCommand, AclQuery
-from registry.state.acl.tokens import (
-    CreateToken,
-    ExpandedToken,
-    GetExpandedToken,
-    GetOwnToken,
-    GetToken,
-)
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.machine import StateMachine
-from registry.values.acl import Token
 
 #: The shortest time between two checks of a waiting read's token in the primary.
 _RECHECK_S_MIN: Final = 1.0
 #: Open calls to the primary. This ends the circle between two that name each other as the primary.
 _RELAYED_MAX: Final = 1024
-
-_SINGLE_OBJECTS: Final = (GetToken, GetExpandedToken, GetOwnToken, GetPolicy, GetRole)
 
 
 class SecondaryAcl:
@@ -87,15 +76,14 @@ class SecondaryAcl:
 
     def is_for_primary(self, command: Command) -> bool:
         """Whether the command must go to the primary. Raises `Rejected` if it can go nowhere."""
-        if isinstance(command, CreateToken) and command.token.local:
+        if not isinstance(command, AclCommand):
+            return False
+        if command.creates_local_token():
             self.validate_local_tokens()
-        return isinstance(command, AclCommand) and command.is_global(self._machine.reader)
+        return command.is_global(self._machine.reader)
 
     async def write_in_primary(self, command: Command, token: str) -> Any:
         return await self.primary.write(command, token)
-
-    async def bootstrap(self, call: AclBootstrapCall) -> Token:
-        return await self.primary.ask(AclBootstrapCall(bootstrap_secret=call.bootstrap_secret))
 
     def validate_local_tokens(self) -> None:
         """Without replication, the primary lists the tokens, so local ones would be invisible."""
@@ -154,17 +142,19 @@ class SecondaryReads:
         elif isinstance(query, AclQuery) and query.reads_tokens and not self.grants.is_stored(""):
             return await self.primary.read(query, options, token)
         result = await self.reads.read(query, options, token)
-        if result.value is None and isinstance(query, _SINGLE_OBJECTS) and options.mode != "stale":
+        is_missing = result.value is None and options.mode != "stale"
+        if is_missing and isinstance(query, AclQuery) and query.finds_replica:
             return await self._with_new_object(result, query, token)
         return result
 
-    async def _with_new_object(self, missing: ReadResult, query: Query, token: str) -> ReadResult:
+    async def _with_new_object(
+        self, missing: ReadResult, query: AclQuery, token: str
+    ) -> ReadResult:
         """A client may read the object that it has just created before replication brings it."""
         with suppress(RegistryError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 found = (await self.primary.read(query, ReadOptions(), token)).value
-            subject = found.token if isinstance(found, ExpandedToken) else found
-            if not (isinstance(subject, Token) and subject.local):
+            if not query.is_local(found):
                 return replace(missing, value=found)
         return missing
 

@@ -2,9 +2,9 @@
 
     report = await backend.ask(AutopilotCall())
 
-A new call needs a type here and a handler in `registry.server.build`. All that lies between is
-the same for all calls: a server answers itself or asks the leader, a client agent asks a server,
-and `registry.server.datacenters` asks a server of another datacenter.
+A new call needs a type here and a handler in `registry.server.build`; a feature has both in its own
+folder. All that lies between is the same for all calls: a server answers itself or asks the leader,
+a client agent asks a server, and `registry.server.datacenters` asks a server of another datacenter.
 
 `hop` is 0 in a call from an agent, and 1 in a call that a server has forwarded to the leader. A
 server answers a call with hop 1 itself or returns `NotLeader`, so a call is never forwarded in a
@@ -44,7 +44,6 @@ from registry.state.pages import Pages
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
 from registry.storage.store import Reader
-from registry.values.acl import AclReplicationStatus, Token
 from registry.values.gossip_keys import KeyOperation, PoolKeys
 
 WRITE, READ, READ_ON = "write", "read", "read-on"
@@ -273,26 +272,6 @@ class LeavingCall(Call[bool], frozen=True, array_like=True):
     server_id: str
 
 
-class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
-    """Creates the first management token. Raises `PermissionDenied` the second time."""
-
-    rpc_name, is_write = "ACL.BootstrapTokens", True
-    method = "acl-bootstrap"
-    repeatable = False
-    authorize = any_token
-    ignores_token = True
-
-    bootstrap_secret: str = ""  # "" = a random one
-
-
-class AclReplicationCall(LeaderCall[AclReplicationStatus], frozen=True, array_like=True):
-    """Asks the leader about the replication from the primary datacenter."""
-
-    method = "acl-replication"
-    authorize = any_token
-    ignores_token = True
-
-
 class TransferCall(LeaderCall[None], frozen=True, array_like=True):
     """Makes the leader transfer leadership to a server; with "" it chooses the best candidate.
 
@@ -379,24 +358,6 @@ class ReadinessCall(Call[Readiness], frozen=True, array_like=True):
 
     server_id: str
     index: int
-
-
-class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
-    """Makes the leader verify a bearer token. The answer is a new ACL token."""
-
-    rpc_name, is_write = "ACL.Login", True
-    method = "login"
-    repeatable = False
-    takes_s = 10.0  # the time limit of a login type
-    authorize = any_token
-    ignores_token = True
-
-    auth_method: str = ""
-    bearer_token: str = ""
-    meta: dict[str, str] = {}
-
-    def __repr__(self) -> str:
-        return f"LoginCall(auth_method={self.auth_method!r})"  # keeps the bearer token out of logs
 
 
 class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):

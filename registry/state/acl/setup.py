@@ -14,11 +14,9 @@ from registry.state.acl.tables import (
     find_token,
     save_token,
     token_with_secret,
-    with_current_links,
 )
-from registry.state.acl.tokens import ids_error
 from registry.state.backup.restore import Indexes, last_indexes
-from registry.state.base import Refused, Transaction, max_index
+from registry.state.base import Transaction, max_index
 from registry.storage.store import Reader
 from registry.values.acl import (
     ANONYMOUS_ACCESSOR,
@@ -34,9 +32,10 @@ from registry.values.acl import (
 
 MANAGEMENT_LINKS: Final = (AclLink(MANAGEMENT_POLICY_ID, MANAGEMENT_POLICY_NAME),)
 
-_BOOTSTRAP_INDEX: Final = "acl-bootstrap"
-_CONFIGURED: Final = "Master Token"
-_BOOTSTRAPPED: Final = "Bootstrap Token (Global Management)"
+BOOTSTRAP_INDEX: Final = "acl-bootstrap"
+#: The description of the token from `acl.tokens.initial_management`.
+CONFIGURED: Final = "Master Token"
+
 _MANAGEMENT: Final = Policy(
     id=MANAGEMENT_POLICY_ID,
     name=MANAGEMENT_POLICY_NAME,
@@ -67,33 +66,19 @@ _ANONYMOUS: Final = Token(
 )
 
 
-def legacy_type_of(token: Token) -> str:
-    """The type with which the old endpoints show a token; "" if they do not show it.
-
-    As in Consul, they also show the first management tokens.
-    """
-    is_first = token.description in (_CONFIGURED, _BOOTSTRAPPED)
-    is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
-    # A clone by the old endpoints would be global and never expire.
-    is_limited = token.local or token.expires_ms
-    return token.legacy_type or (
-        "management" if is_first and is_management and not is_limited else ""
-    )
-
-
 def bootstrap_index(reader: Reader) -> int:
     """The index of the last bootstrap, or 0 if a bootstrap is still allowed.
 
     A restore counts as one. Otherwise a snapshot without tokens would open the cluster.
     """
     restored = last_indexes(reader)
-    return max_index(reader, _BOOTSTRAP_INDEX) or (0 if restored == Indexes() else restored.floor)
+    return max_index(reader, BOOTSTRAP_INDEX) or (0 if restored == Indexes() else restored.floor)
 
 
 def close_bootstrap(tx: Transaction) -> None:
     """From now on, a bootstrap needs the reset file."""
-    if not max_index(tx, _BOOTSTRAP_INDEX):
-        tx.mark_changed(_BOOTSTRAP_INDEX)
+    if not max_index(tx, BOOTSTRAP_INDEX):
+        tx.mark_changed(BOOTSTRAP_INDEX)
 
 
 class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True):
@@ -119,39 +104,6 @@ class SetUpAcl(AclDuty, TokenMaker, tag="acl-set-up", frozen=True, kw_only=True)
             save_token(tx, self.completed(_ANONYMOUS))
         if secret := self.master_secret:
             if token_with_secret(tx, secret) is None:
-                master = Token(secret_id=secret, description=_CONFIGURED, policies=MANAGEMENT_LINKS)
+                master = Token(secret_id=secret, description=CONFIGURED, policies=MANAGEMENT_LINKS)
                 save_token(tx, self.completed(master))
             close_bootstrap(tx)
-
-
-class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):
-    """Create a management token, once. `reset_index` is from the reset file of the leader."""
-
-    reset_index: int = 0
-    secret: str = ""  # "" = the leader chooses it
-
-    def refusal(self, reader: Reader) -> Refused | None:
-        index = bootstrap_index(reader)
-        if index in (0, self.reset_index):
-            return None
-        if self.reset_index:
-            return Refused(
-                f"Invalid bootstrap reset index (specified {self.reset_index}, "
-                f"reset index: {index})"
-            )
-        reason = f"Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
-        return Refused(reason, "forbidden")
-
-    def apply(self, tx: Transaction) -> Token | Refused:
-        if refused := self.refusal(tx):
-            return refused
-        tx.mark_changed(_BOOTSTRAP_INDEX)
-        token = Token(
-            description=_BOOTSTRAPPED,
-            policies=MANAGEMENT_LINKS,
-            secret_id=self.secret,
-        )
-        token = self.completed(token)
-        if self.secret and (error := ids_error(tx, token)):
-            return Refused(error)
-        return save_token(tx, with_current_links(tx, token))

@@ -53,6 +53,10 @@ class AclCommand(Command, frozen=True, kw_only=True):
         """Whether another datacenter must send the command to the primary datacenter."""
         return False
 
+    def creates_local_token(self) -> bool:
+        """Whether another datacenter must refuse the command unless it replicates tokens."""
+        return False
+
 
 class GlobalCommand(AclCommand, frozen=True, kw_only=True):
     """A change that only the primary datacenter makes."""
@@ -91,12 +95,19 @@ class AclQuery(Query, frozen=True, kw_only=True):
     waits_for: ClassVar[tuple[Topic, ...]] = (RIGHTS_TOPIC,)
     #: Whether a datacenter without token replication must ask the primary datacenter.
     reads_tokens: ClassVar[bool] = False
+    #: Whether the answer is one replicated object, or None. Another datacenter then asks the
+    #: primary for an object that it lacks.
+    finds_replica: ClassVar[bool] = False
 
     def authorize(self, rights: Rights, reader: Reader) -> None:
         rights.validate("acl", "", "read")
 
     def visible(self, rights: Rights, value: Any) -> Any:
         return value
+
+    def is_local(self, value: Any) -> bool:
+        """Whether the answer is an object that only exists in the datacenter that gave it."""
+        return isinstance(value, Token) and value.local
 
 
 class _Pointer(msgspec.Struct, frozen=True, array_like=True):

@@ -185,6 +185,7 @@ class SwitchState(Command, frozen=True, kw_only=True, tag="restore-switch"):
     digest: bytes
     highest_index: Unsigned = 0
 
+    needs_preparation = True
     is_rate_limited = False
     authorize = needs("acl", "write")
 

@@ -16,10 +16,11 @@ from unittest.mock import Mock
 import msgspec
 
 from registry.errors import RegistryError
+from registry.features.acl import calls as acl_calls
+from registry.features.acl import usage
 from registry.raft import messages
 from registry.raft.messages import Configuration, Entry, EntryKind, Peer, SnapshotMeta
 from registry.rpc.stream import PREFACE, AnyFrame, Hello, Side, Stream, StreamPhase
-from registry.server.access import usage_calls
 from registry.server.rpc import calls
 from registry.server.rpc.endpoint import ServerCalls
 from registry.server.rpc.raft_transport import encode_message
@@ -161,7 +162,7 @@ def raft_messages(who: Mapping[str, Any]) -> Iterator[messages.AnyMessage]:
 
 def server_methods() -> list[str]:
     """The RPC methods of a server's endpoint."""
-    values = (*vars(calls).values(), *vars(usage_calls).values())
+    values = (*vars(calls).values(), *vars(acl_calls).values(), *vars(usage).values())
     kinds = [each for each in values if isinstance(each, type) and hasattr(each, "method")]
     sent = [each for each in kinds if issubclass(each, calls.Call)]
     return list(ServerCalls(Mock(), Mock(), Mock(), Mock(), Mock(), sent).handlers())

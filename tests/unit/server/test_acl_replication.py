@@ -14,14 +14,16 @@ from msgspec.structs import replace
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.acl.rules import parse_rules
 from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged
-from registry.server.acl.duties import reap_tokens
+from registry.features.acl.expiry import reap_tokens
+from registry.features.acl.state.bootstrap import BootstrapAcl
+from registry.features.acl.state.legacy import ListLegacyTokens
+from registry.features.acl.state.policies import DeletePolicy, GetPolicy, SetPolicy
+from registry.features.acl.state.tokens import CreateToken, DeleteToken, ListTokens, UpdateToken
 from registry.server.acl.primary_grants import PrimaryGrants
 from registry.server.acl.primary_identity import ACCEPT_FILE, PrimaryIdentity
 from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.state.acl.grants import RIGHTS_TOPIC, Grant, grant_of, rights_of
-from registry.state.acl.legacy import ListLegacyTokens
-from registry.state.acl.policies import DeletePolicy, GetPolicy, SetPolicy
 from registry.state.acl.replicas import (
     DropReplicas,
     GetReplicas,
@@ -29,8 +31,7 @@ from registry.state.acl.replicas import (
     Replicas,
     StoreReplicas,
 )
-from registry.state.acl.setup import MANAGEMENT_LINKS, BootstrapAcl, SetUpAcl
-from registry.state.acl.tokens import CreateToken, DeleteToken, ListTokens, UpdateToken
+from registry.state.acl.setup import MANAGEMENT_LINKS, SetUpAcl
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.features.acl.state import explaining, legacy, login, policies, tokens
 from registry.features.dns.names_below import HasNamesBelow
 from registry.features.mesh.entries import (
     GatewayHealth,
@@ -40,7 +41,7 @@ from registry.features.queries.state import (
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state import kv
-from registry.state.acl import explaining, grants, legacy, login, policies, replicas, tokens
+from registry.state.acl import grants, replicas
 from registry.state.authority import GetAuthorityCertificate
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates

@@ -8,15 +8,16 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
+from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
+from registry.features.acl.state.policies import SetRole
+from registry.features.acl.state.tokens import LIFETIME_NS_MIN, CreateToken
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
 from registry.features.queries.state import CreateQuery, ExecuteQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
-from registry.state.acl.login import SetAuthMethod, SetBindingRule
-from registry.state.acl.policies import SetRole
 from registry.state.acl.replicas import Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
-from registry.state.acl.tokens import LIFETIME_NS_MIN, CreateToken
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
 from registry.state.backup.rows import INDEX_MAX, OBSOLETE_TABLES, BadRow, RowReader
@@ -49,7 +50,6 @@ from registry.storage.store import Batch
 from registry.values.acl import AclRole, Token
 from registry.values.catalog import Check, Service
 from registry.values.coordinates import Coordinate
-from registry.values.login import AclAuthMethod, BindingRule
 from support.random_commands import RandomCommands
 from support.state import Replica
 

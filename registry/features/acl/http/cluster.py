@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from registry.http.acl.common import AclRoutes
-from registry.http.acl.views import TokenObject, time_text, token_view
+from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall
+from registry.features.acl.http.common import AclRoutes
+from registry.features.acl.http.views import TokenObject, time_text, token_view
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import Refusal, rejections
@@ -17,7 +18,6 @@ from registry.http.shapes.body_readers import (
     read_fields,
 )
 from registry.http.shapes.views import View, derived_from
-from registry.server.rpc.calls import AclBootstrapCall, AclReplicationCall
 from registry.values.acl import AclReplicationStatus
 
 routes = AclRoutes()

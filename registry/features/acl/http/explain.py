@@ -12,18 +12,18 @@ import msgspec
 
 from registry.acl.rights import ACCESSES, Need, Rights
 from registry.acl.rules import UNNAMED, parse_rules
-from registry.acl.suggestion import suggest_rules
 from registry.background import Pace, in_background
 from registry.errors import InvalidRules
-from registry.http.acl.common import NOT_FOUND, AclRoutes, now_ms, object_body
-from registry.http.acl.views import time_text
+from registry.features.acl.http.common import NOT_FOUND, AclRoutes, now_ms, object_body
+from registry.features.acl.http.views import time_text
+from registry.features.acl.state.explaining import CallerRights, GetCallerRights, GetGrant
+from registry.features.acl.suggestion import suggest_rules
+from registry.features.acl.usage import GatherUsageCall, ServerUsage
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE
 from registry.http.operations import Refusal, argument
 from registry.http.params import DATACENTER
 from registry.http.shapes.body_readers import fields, many, read_body, struct, text
-from registry.server.access.usage_calls import GatherUsageCall, ServerUsage
-from registry.state.acl.explaining import CallerRights, GetCallerRights, GetGrant
 from registry.state.acl.grants import Grant, rights_of
 
 routes = AclRoutes()

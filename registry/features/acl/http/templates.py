@@ -6,8 +6,8 @@ import json
 from typing import Final
 
 from registry.acl.templates import TEMPLATES, render_template, template_error
-from registry.http.acl.common import AclRoutes
-from registry.http.acl.views import PolicyObject, synthetic_policy_view
+from registry.features.acl.http.common import AclRoutes
+from registry.features.acl.http.views import PolicyObject, synthetic_policy_view
 from registry.http.api import ApiRequest
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import Refusal, argument

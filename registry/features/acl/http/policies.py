@@ -7,8 +7,8 @@ from urllib.parse import unquote
 
 import msgspec
 
-from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
-from registry.http.acl.views import (
+from registry.features.acl.http.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
+from registry.features.acl.http.views import (
     ListedPolicyObject,
     PolicyObject,
     RoleObject,
@@ -16,13 +16,7 @@ from registry.http.acl.views import (
     policy_view,
     role_view,
 )
-from registry.http.api import ApiRequest, Parts, ReadResponse
-from registry.http.operations import Parameter, Refusal, argument, rejections
-from registry.http.params import KNOWN_DATACENTER, READ
-from registry.http.reads import answer
-from registry.http.shapes.body_readers import fields_of, read_body, text
-from registry.http.targets import write
-from registry.state.acl.policies import (
+from registry.features.acl.state.policies import (
     DeletePolicy,
     DeleteRole,
     GetPolicy,
@@ -32,6 +26,12 @@ from registry.state.acl.policies import (
     SetPolicy,
     SetRole,
 )
+from registry.http.api import ApiRequest, Parts, ReadResponse
+from registry.http.operations import Parameter, Refusal, argument, rejections
+from registry.http.params import KNOWN_DATACENTER, READ
+from registry.http.reads import answer
+from registry.http.shapes.body_readers import fields_of, read_body, text
+from registry.http.targets import write
 from registry.values.acl import AclLink, AclRole, Policy
 
 routes = AclRoutes()

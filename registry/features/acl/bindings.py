@@ -8,9 +8,10 @@ from typing import Final, TypedDict
 
 from registry.acl.templates import TEMPLATES, is_identity_name, template_error
 from registry.errors import Rejected
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
+from registry.features.acl.state.validation import is_policy_name
 from registry.hooks import LoginClaims
 from registry.server.reading.filters import InvalidFilter, compile_expression
-from registry.state.acl.validation import is_policy_name
 from registry.values.acl import (
     AclLink,
     NodeIdentity,
@@ -19,7 +20,6 @@ from registry.values.acl import (
     TemplateVariables,
     Token,
 )
-from registry.values.login import AclAuthMethod, BindingRule
 from registry.values.quote import quote
 
 _VARIABLE: Final = re.compile(r"\$\{([^${}]*)\}")

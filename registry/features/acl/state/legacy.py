@@ -8,7 +8,9 @@ from msgspec.structs import replace
 
 from registry.acl.rights import Rights
 from registry.acl.rules import rules_error
-from registry.state.acl.setup import MANAGEMENT_LINKS, legacy_type_of
+from registry.features.acl.state.bootstrap import BOOTSTRAPPED
+from registry.features.acl.state.validation import size_refusal
+from registry.state.acl.setup import CONFIGURED, MANAGEMENT_LINKS
 from registry.state.acl.tables import (
     TOKENS,
     TOKENS_TOPIC,
@@ -21,10 +23,23 @@ from registry.state.acl.tables import (
     save_token,
     token_with_secret,
 )
-from registry.state.acl.validation import size_refusal
 from registry.state.base import Listing, Refused, Transaction
 from registry.storage.store import Reader
-from registry.values.acl import ANONYMOUS_SECRET, Token
+from registry.values.acl import ANONYMOUS_SECRET, MANAGEMENT_POLICY_ID, Token
+
+
+def legacy_type_of(token: Token) -> str:
+    """The type with which the old endpoints show a token; "" if they do not show it.
+
+    As in Consul, they also show the first management tokens.
+    """
+    is_first = token.description in (CONFIGURED, BOOTSTRAPPED)
+    is_management = [link.id for link in token.policies] == [MANAGEMENT_POLICY_ID]
+    # A clone by the old endpoints would be global and never expire.
+    is_limited = token.local or token.expires_ms
+    return token.legacy_type or (
+        "management" if is_first and is_management and not is_limited else ""
+    )
 
 
 class SetLegacyToken(GlobalCommand, TokenMaker, tag="acl-legacy-set", frozen=True, kw_only=True):

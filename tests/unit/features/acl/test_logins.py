@@ -16,12 +16,13 @@ import pytest
 import pytest_asyncio
 
 from registry.errors import Overloaded, PermissionDenied
+from registry.features.acl import logins
+from registry.features.acl.calls import LoginCall
+from registry.features.acl.state.login import GROUP_MAX, CompleteLogin, Logout
 from registry.hooks import LoginClaims, LoginType, hookimpl
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.server.login import logins
-from registry.server.rpc.calls import CallTarget, CommandCall, LoginCall, with_token
-from registry.state.acl.login import GROUP_MAX, CompleteLogin, Logout
+from registry.server.rpc.calls import CallTarget, CommandCall, with_token
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.acl import ServiceIdentity, Token
 from support.issuer import Issuer

@@ -17,7 +17,7 @@ from registry.http.api import (
     index_headers,
 )
 from registry.http.errors import to_error
-from registry.http.operations import Body, Refusal
+from registry.http.operations import ACL_DISABLED, Body, Refusal
 from registry.http.reads import ask, read_response
 from registry.http.shapes.body_readers import Fields, object_schema
 from registry.state.base import Query, ReadResult, Refused
@@ -25,7 +25,6 @@ from registry.values.acl import Token
 
 T = TypeVar("T")
 
-DISABLED: Final = Refusal(401, "ACL support disabled")
 NOT_FOUND: Final = Refusal(403, "ACL not found")
 NO_UUID: Final = Refusal(500, "failed acl … lookup: index error: …")
 TOO_LARGE: Final = Refusal(413, "… too large…")
@@ -37,7 +36,7 @@ class AclRoutes(Routes):
     def add(
         self, method: str, pattern: str, *parts: Part, **more: Any
     ) -> Callable[[Function], Function]:
-        add_route = super().add(method, pattern, *parts, DISABLED, **more)
+        add_route = super().add(method, pattern, *parts, ACL_DISABLED, **more)
 
         def register(function: Function) -> Function:
             add_route(function)
@@ -46,7 +45,7 @@ class AclRoutes(Routes):
             @wraps(route.handler)
             async def handle(request: ApiRequest) -> ApiResponse:
                 if not request.agent.config.acl.enabled:
-                    raise DISABLED.error()
+                    raise ACL_DISABLED.error()
                 return await route.handler(request)
 
             self.table[pattern][method] = route._replace(handler=handle)

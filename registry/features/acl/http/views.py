@@ -10,9 +10,9 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
 from registry.acl.templates import RenderedPolicy, rendered_policies
+from registry.features.acl.state.tokens import ExpandedToken
 from registry.http.shapes.views import View, derived_from
 from registry.state.acl.tables import content_hash
-from registry.state.acl.tokens import ExpandedToken
 from registry.values.acl import (
     AclLink,
     AclRole,

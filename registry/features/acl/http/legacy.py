@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Final, TypedDict
 
-from registry.http.acl.common import AclRoutes, find_one
+from registry.features.acl.http.common import AclRoutes, find_one
+from registry.features.acl.state.legacy import (
+    DestroyLegacyToken,
+    ListLegacyTokens,
+    SetLegacyToken,
+    legacy_type_of,
+)
+from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Parts, ReadResponse, index_headers
 from registry.http.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.operations import Refusal, argument, rejections
@@ -13,9 +20,6 @@ from registry.http.reads import answer, ask, read_response
 from registry.http.shapes.body_readers import BodyError, fields_of, object_schema, read_fields
 from registry.http.shapes.views import View
 from registry.http.targets import write
-from registry.state.acl.legacy import DestroyLegacyToken, ListLegacyTokens, SetLegacyToken
-from registry.state.acl.setup import legacy_type_of
-from registry.state.acl.tokens import GetOwnToken
 from registry.values.acl import Token
 
 routes = AclRoutes()

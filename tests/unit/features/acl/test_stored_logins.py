@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from registry.state.acl.login import (
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
+from registry.features.acl.state.login import (
     GROUP_MAX,
     CompleteLogin,
     DeleteAuthMethod,
@@ -12,10 +13,9 @@ from registry.state.acl.login import (
     SetBindingRule,
     ShrinkAuthMethod,
 )
-from registry.state.acl.tokens import ListTokens
+from registry.features.acl.state.tokens import ListTokens
 from registry.state.base import Refused
 from registry.values.acl import ServiceIdentity, Token
-from registry.values.login import AclAuthMethod, BindingRule
 from support.state import Replica
 
 

@@ -9,15 +9,15 @@ from registry.acl.legacy import translate_rules
 from registry.acl.rights import ACCESSES, Need, Rights
 from registry.acl.rules import RULES_LENGTH_MAX
 from registry.errors import InvalidRules
-from registry.http.acl.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
-from registry.http.acl.tokens import ACCESSOR
+from registry.features.acl.http.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
+from registry.features.acl.http.tokens import ACCESSOR
+from registry.features.acl.state.tokens import GetToken
 from registry.http.api import ApiRequest, ApiResponse, index_headers, text_response
 from registry.http.bodies import UNDECODABLE, json_body, read_json
 from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, Refusal
 from registry.http.params import READ
 from registry.http.shapes.body_readers import BodyError, many, record
 from registry.http.shapes.views import View
-from registry.state.acl.tokens import GetToken
 
 routes = AclRoutes()
 

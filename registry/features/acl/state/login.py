@@ -5,7 +5,8 @@
     acl-binding-ids     id -> name of the method
 
 Only a plugin understands the configuration of a method, and `apply` must not call one. So the
-leader validates configurations, selectors and bearer tokens before (`registry.server.login`).
+leader validates configurations, selectors and bearer tokens before
+(`registry.features.acl.logins`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,14 @@ from msgspec.structs import replace
 
 from registry.acl.rights import Rights
 from registry.errors import PermissionDenied
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
+from registry.features.acl.state.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
+from registry.features.acl.state.validation import (
+    NAME_CHARACTERS,
+    lookup_error,
+    size_refusal,
+    with_merged_identities,
+)
 from registry.state.acl.tables import (
     LOGINS,
     AclCommand,
@@ -33,13 +42,6 @@ from registry.state.acl.tables import (
     save_token,
     with_current_links,
 )
-from registry.state.acl.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
-from registry.state.acl.validation import (
-    NAME_CHARACTERS,
-    lookup_error,
-    size_refusal,
-    with_merged_identities,
-)
 from registry.state.base import Listing, Refused, Transaction, max_index
 from registry.state.tables import Table
 from registry.state.topics import Topic
@@ -47,7 +49,6 @@ from registry.storage.store import Reader
 from registry.values.acl import Token
 from registry.values.bounds import Unsigned
 from registry.values.durations import MILLISECOND, format_duration
-from registry.values.login import AclAuthMethod, BindingRule
 from registry.values.quote import quote
 
 _INDEX: Final = "acl-login"
@@ -94,6 +95,8 @@ def _mark_rule_changed(tx: Transaction, rule: BindingRule) -> None:
 class SetAuthMethod(AclCommand, tag="acl-method-set", frozen=True, kw_only=True):
     """Create or replace an auth method."""
 
+    needs_preparation = True
+
     method: AclAuthMethod
 
     def outcome(self, reader: Reader) -> AclAuthMethod | Refused:
@@ -134,6 +137,8 @@ def _method_error(method: AclAuthMethod) -> str | None:
 class DeleteAuthMethod(AclCommand, tag="acl-method-delete", frozen=True, kw_only=True):
     """Delete an auth method with its rules and tokens, if it exists."""
 
+    needs_preparation = True
+
     name: str
     #: Set by the leader of a secondary datacenter. Its global tokens belong to the primary one.
     only_local: bool = False
@@ -172,6 +177,8 @@ def _remove_group(tx: Transaction, name: str, only_local: bool) -> bool:
 
 class SetBindingRule(AclCommand, tag="acl-binding-set", frozen=True, kw_only=True):
     """Replace a binding rule, or create one if it has no id."""
+
+    needs_preparation = True
 
     rule: BindingRule
     new_id: str = ""

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 from registry.acl.rights import ACCESSES, NO_RIGHTS, Need, Rights
 from registry.acl.rules import parse_rules
-from registry.acl.suggestion import suggest_rules
 from registry.acl.usage import NEEDS_MAX, TOKEN_NEEDS_MAX, RecordingRights, UsageLog
+from registry.features.acl.suggestion import suggest_rules
 
 NAMES = [
     "",

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from registry.errors import Rejected
+from registry.features.acl.bindings import bound_token, matching_rules
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.hooks import LoginClaims
-from registry.server.login.bindings import bound_token, matching_rules
 from registry.values.acl import AclLink
-from registry.values.login import AclAuthMethod, BindingRule
 
 JWT = AclAuthMethod(type="jwt")
 

@@ -1,9 +1,14 @@
-"""The leader's work for logins, and for changes of auth methods and binding rules."""
+"""The leader's work for logins, and for changes of auth methods and binding rules.
+
+A login exchanges a bearer token of another system for an ACL token. The leader does all of it, and
+believes nothing that an agent says about a bearer token. The type of the auth method verifies the
+bearer token and returns its claims; `bindings` turns the claims into roles and identities.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -11,17 +16,15 @@ from msgspec.structs import replace
 
 from registry.background import in_background
 from registry.errors import Overloaded, PermissionDenied, Rejected, TokenNotFound, TooLarge
-from registry.hooks import LoginClaims, LoginRefused, LoginType
-from registry.server.host import ReplicatedState, ServerPlugins
-from registry.server.login.bindings import (
+from registry.features.acl.bindings import (
     bound_token,
     matching_rules,
     name_format_error,
     rule_error,
 )
-from registry.server.proposals import Preparations
-from registry.server.rpc.calls import LoginCall
-from registry.state.acl.login import (
+from registry.features.acl.calls import LoginCall
+from registry.features.acl.state.auth_methods import AclAuthMethod
+from registry.features.acl.state.login import (
     CompleteLogin,
     DeleteAuthMethod,
     ListBindingRules,
@@ -30,9 +33,11 @@ from registry.state.acl.login import (
     ShrinkAuthMethod,
     find_method,
 )
+from registry.hooks import LoginClaims, LoginRefused, LoginType
+from registry.server.host import ReplicatedState, ServerPlugins
+from registry.server.proposals import Preparations
 from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
-from registry.values.login import AclAuthMethod
 
 #: The limits for anonymous clients: the length of a bearer token and of the description with its
 #: metadata, and the logins that one auth method verifies at the same time.
@@ -53,16 +58,13 @@ class Logins:
     def __init__(
         self,
         state: ReplicatedState,
-        types: Sequence[LoginType],
+        plugins: Callable[[], ServerPlugins],
         datacenter: str,
         secondary: Secondary | None,
     ) -> None:
         self._state, self._datacenter, self._secondary = state, datacenter, secondary
-        self._types = types
+        self._plugins = plugins
         self._verifying = Counter[str]()
-
-    def use_plugins(self, plugins: ServerPlugins) -> None:
-        self._types = plugins.login_types
 
     async def login(self, call: LoginCall) -> Token:
         """Verify a bearer token and create its ACL token. Raises `Rejected` and `NotLeader`."""
@@ -147,7 +149,7 @@ class Logins:
             raise _invalid(str(problem)) from None
 
     def _type_of(self, method: AclAuthMethod) -> LoginType:
-        types = {kind.name: kind for kind in self._types}
+        types = {kind.name: kind for kind in self._plugins().login_types}
         if method.type not in types:
             raise _invalid(f"Type should be one of: [{' '.join(sorted(types))}]")
         return types[method.type]

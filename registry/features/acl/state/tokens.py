@@ -16,6 +16,13 @@ from msgspec.structs import replace
 from registry.acl.rights import Rights
 from registry.acl.templates import SERVICE_TEMPLATE
 from registry.errors import Rejected
+from registry.features.acl.state.validation import (
+    identities_error,
+    links_error,
+    lookup_error,
+    size_refusal,
+    with_merged_identities,
+)
 from registry.state.acl.tables import (
     LINKS_TOPIC,
     POLICIES,
@@ -36,13 +43,6 @@ from registry.state.acl.tables import (
     secret_topic,
     token_with_secret,
     with_current_links,
-)
-from registry.state.acl.validation import (
-    identities_error,
-    links_error,
-    lookup_error,
-    size_refusal,
-    with_merged_identities,
 )
 from registry.state.base import Listing, Refused, Transaction
 from registry.state.topics import Topic
@@ -71,6 +71,9 @@ class CreateToken(TokenMaker, tag="acl-token-create", frozen=True, kw_only=True)
 
     def is_global(self, reader: Reader) -> bool:
         return not self.token.local
+
+    def creates_local_token(self) -> bool:
+        return self.token.local
 
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.completed(self.token)
@@ -243,6 +246,7 @@ class GetToken(AclQuery, tag="acl-token", frozen=True, kw_only=True):
 
     uses_subject_index = True
     reads_tokens = True
+    finds_replica = True
 
     accessor: str
 
@@ -272,6 +276,7 @@ class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=
     """Like `GetToken`, with the linked objects."""
 
     reads_tokens = True
+    finds_replica = True
 
     accessor: str
 
@@ -280,6 +285,9 @@ class GetExpandedToken(AclQuery, tag="acl-token-expanded", frozen=True, kw_only=
             return value
         token = _shown(rights, value.token)
         return replace(value, token=token, default_policy=rights.default_policy)
+
+    def is_local(self, value: Any) -> bool:
+        return isinstance(value, ExpandedToken) and value.token.local
 
     def run(self, reader: Reader) -> tuple[int, ExpandedToken | Refused | None]:
         index, token = GetToken(accessor=self.accessor).run(reader)
@@ -298,6 +306,7 @@ class GetOwnToken(AclQuery, tag="acl-token-self", frozen=True, kw_only=True):
 
     uses_subject_index = True
     reads_tokens = True
+    finds_replica = True
     ignores_token = True
 
     secret: str

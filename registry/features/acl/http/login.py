@@ -7,8 +7,27 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.http.acl.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
-from registry.http.acl.views import TemplateVariablesObject, TokenObject, token_view, variables_view
+from registry.features.acl.calls import LoginCall
+from registry.features.acl.http.common import NO_UUID, NOT_FOUND, AclRoutes, answer_one, object_body
+from registry.features.acl.http.views import (
+    TemplateVariablesObject,
+    TokenObject,
+    token_view,
+    variables_view,
+)
+from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
+from registry.features.acl.state.login import (
+    DeleteAuthMethod,
+    DeleteBindingRule,
+    GetAuthMethod,
+    GetBindingRule,
+    ListAuthMethods,
+    ListBindingRules,
+    Logout,
+    SetAuthMethod,
+    SetBindingRule,
+)
+from registry.features.acl.state.tokens import GetOwnToken
 from registry.http.api import ApiRequest, Part, ReadResponse
 from registry.http.operations import Parameter, Refusal, argument, rejections
 from registry.http.params import DATACENTER, READ
@@ -23,22 +42,8 @@ from registry.http.shapes.body_readers import (
 )
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import in_datacenter, write
-from registry.server.rpc.calls import LoginCall
-from registry.state.acl.login import (
-    DeleteAuthMethod,
-    DeleteBindingRule,
-    GetAuthMethod,
-    GetBindingRule,
-    ListAuthMethods,
-    ListBindingRules,
-    Logout,
-    SetAuthMethod,
-    SetBindingRule,
-)
-from registry.state.acl.tokens import GetOwnToken
 from registry.state.base import ReadOptions
 from registry.values.durations import format_duration
-from registry.values.login import AclAuthMethod, BindingRule
 
 routes = AclRoutes()
 

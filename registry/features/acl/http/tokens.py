@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.background import in_background
-from registry.http.acl.common import (
+from registry.features.acl.http.common import (
     NO_UUID,
     NOT_FOUND,
     AclRoutes,
@@ -17,13 +17,23 @@ from registry.http.acl.common import (
     now_ms,
     object_body,
 )
-from registry.http.acl.policies import BY_POLICY, INVALID_LINKS
-from registry.http.acl.views import (
+from registry.features.acl.http.policies import BY_POLICY, INVALID_LINKS
+from registry.features.acl.http.views import (
     NO_TIME,
     TokenObject,
     expanded_token_view,
     listed_token_view,
     token_view,
+)
+from registry.features.acl.state.tokens import (
+    CloneToken,
+    CreateToken,
+    DeleteToken,
+    GetExpandedToken,
+    GetOwnToken,
+    GetToken,
+    ListTokens,
+    UpdateToken,
 )
 from registry.http.api import ApiRequest, Parts, ReadResponse
 from registry.http.operations import Parameter, QueryFlag, Refusal, argument, rejections
@@ -38,16 +48,6 @@ from registry.http.shapes.body_readers import (
     text,
 )
 from registry.http.targets import in_datacenter, write
-from registry.state.acl.tokens import (
-    CloneToken,
-    CreateToken,
-    DeleteToken,
-    GetExpandedToken,
-    GetOwnToken,
-    GetToken,
-    ListTokens,
-    UpdateToken,
-)
 from registry.state.base import ReadOptions
 from registry.values.acl import Token
 

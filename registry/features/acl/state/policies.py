@@ -9,6 +9,14 @@ from typing import Final, Self
 from msgspec.structs import replace
 
 from registry.acl.rules import operator_parts_error, rules_error
+from registry.features.acl.state.validation import (
+    identities_error,
+    links_error,
+    lookup_error,
+    naming_error,
+    size_refusal,
+    with_merged_identities,
+)
 from registry.state.acl.tables import (
     LINKS_TOPIC,
     POLICIES,
@@ -16,14 +24,6 @@ from registry.state.acl.tables import (
     RULES_INDEX,
     AclQuery,
     GlobalCommand,
-)
-from registry.state.acl.validation import (
-    identities_error,
-    links_error,
-    lookup_error,
-    naming_error,
-    size_refusal,
-    with_merged_identities,
 )
 from registry.state.base import Listing, Refused, Transaction, max_index
 from registry.state.topics import Topic
@@ -94,6 +94,8 @@ class DeletePolicy(GlobalCommand, tag="acl-policy-delete", frozen=True, kw_only=
 class GetPolicy(AclQuery, tag="acl-policy", frozen=True, kw_only=True):
     """The policy with an id or a name, or None."""
 
+    finds_replica = True
+
     link: AclLink
 
     uses_subject_index = True
@@ -158,6 +160,8 @@ class DeleteRole(GlobalCommand, tag="acl-role-delete", frozen=True, kw_only=True
 
 class GetRole(AclQuery, tag="acl-role", frozen=True, kw_only=True):
     """The role with an id or a name, or None."""
+
+    finds_replica = True
 
     link: AclLink
 

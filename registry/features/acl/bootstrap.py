@@ -1,0 +1,64 @@
+"""The leader's part in creating the first management token."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Final
+
+from registry.errors import PermissionDenied, Rejected
+from registry.features.acl.calls import AclBootstrapCall
+from registry.features.acl.state.bootstrap import BootstrapAcl
+from registry.server.acl.settings import AclSettings
+from registry.server.datacenters import RemoteBackend
+from registry.server.host import ReplicatedState
+from registry.state.acl.setup import SetUpAcl
+from registry.state.base import ReadOptions, Refused
+from registry.values.acl import Token
+
+logger = logging.getLogger("registry.server.acl")
+
+#: A file in the data directory of the leader. It allows one more bootstrap.
+RESET_FILE: Final = "acl-bootstrap-reset"
+
+
+class AclBootstrap:
+    """Answers `AclBootstrapCall` on the leader of the primary datacenter."""
+
+    def __init__(self, state: ReplicatedState, settings: AclSettings) -> None:
+        self._state = state
+        self._setup = SetUpAcl(master_secret=settings.master_secret)
+        self._reset_file = settings.data_dir / RESET_FILE if settings.data_dir else None
+
+    async def bootstrap(self, call: AclBootstrapCall) -> Token:
+        """Create the first management token, or another one if the reset file has the index."""
+        await self._state.admit(ReadOptions())
+        reader = self._state.machine.reader
+        if self._setup.is_needed(reader):
+            await self._state.propose(self._setup)  # a configured master token comes first
+        reset_index = await asyncio.to_thread(self._reset_index)
+        command = BootstrapAcl(reset_index=reset_index, secret=call.bootstrap_secret)
+        # Any client can ask, so a refusal must not cost an entry of the log.
+        result: Token | Refused = command.refusal(reader) or await self._state.propose(command)
+        if isinstance(result, Refused):
+            raise (PermissionDenied if result.kind == "forbidden" else Rejected)(result.reason)
+        logger.info("ACL bootstrap completed: accessor=%s", result.accessor_id)
+        if self._reset_file is not None:
+            with suppress(OSError):  # its index is no longer valid anyway
+                await asyncio.to_thread(self._reset_file.unlink)
+        return result
+
+    def _reset_index(self) -> int:
+        try:
+            return int(self._reset_file.read_text()) if self._reset_file else 0
+        except FileNotFoundError:
+            return 0
+        except (OSError, ValueError):
+            remedy = f"{RESET_FILE} must be readable and contain only the reset index"
+            raise Rejected(f"Invalid bootstrap reset file: {remedy}") from None
+
+
+async def bootstrap_in_primary(primary: RemoteBackend, call: AclBootstrapCall) -> Token:
+    """Answers `AclBootstrapCall` on the leader of another datacenter."""
+    return await primary.ask(AclBootstrapCall(bootstrap_secret=call.bootstrap_secret))

@@ -1,0 +1,47 @@
+"""The calls to the leader that need no token: bootstrap, login, and the state of replication."""
+
+from __future__ import annotations
+
+import msgspec
+
+from registry.server.rpc.calls import LeaderCall
+from registry.state.access import any_token
+from registry.values.acl import AclReplicationStatus, Token
+
+
+class AclBootstrapCall(LeaderCall[Token], frozen=True, array_like=True):
+    """Creates the first management token. Raises `PermissionDenied` the second time."""
+
+    rpc_name, is_write = "ACL.BootstrapTokens", True
+    method = "acl-bootstrap"
+    repeatable = False
+    authorize = any_token
+    ignores_token = True
+
+    bootstrap_secret: str = ""  # "" = a random one
+
+
+class AclReplicationCall(LeaderCall[AclReplicationStatus], frozen=True, array_like=True):
+    """Asks the leader about the replication from the primary datacenter."""
+
+    method = "acl-replication"
+    authorize = any_token
+    ignores_token = True
+
+
+class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
+    """Makes the leader verify a bearer token. The answer is a new ACL token."""
+
+    rpc_name, is_write = "ACL.Login", True
+    method = "login"
+    repeatable = False
+    takes_s = 10.0  # the time limit of a login type
+    authorize = any_token
+    ignores_token = True
+
+    auth_method: str = ""
+    bearer_token: str = ""
+    meta: dict[str, str] = msgspec.field(default_factory=dict)
+
+    def __repr__(self) -> str:
+        return f"LoginCall(auth_method={self.auth_method!r})"  # keeps the bearer token out of logs

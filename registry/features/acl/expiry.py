@@ -1,0 +1,25 @@
+"""Deletes expired tokens. That only frees their space: the gates already deny them."""
+
+from __future__ import annotations
+
+import time
+
+from registry.features.acl.state.tokens import ReapTokens
+from registry.server.acl.stored_grants import propose_or_pause
+from registry.server.restores import WriteCommand
+from registry.state.acl.tables import RIGHTS_TOPIC, first_to_expire
+from registry.state.machine import StateMachine
+from registry.tasks import is_set_within
+
+
+async def reap_tokens(machine: StateMachine, propose: WriteCommand) -> None:
+    """Delete each token when it expires."""
+    while True:
+        with machine.topics.waiting((RIGHTS_TOPIC,)) as changed:
+            token = first_to_expire(machine.reader)
+            if token is None:
+                await changed.event.wait()
+            elif (left_s := token.expires_ms / 1000 - time.time()) > 0:
+                await is_set_within(changed.event, left_s)
+            else:
+                await propose_or_pause(propose, ReapTokens())

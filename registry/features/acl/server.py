@@ -1,0 +1,49 @@
+"""What administration adds to a server."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NoReturn
+
+from registry.errors import NotLeader, Rejected
+from registry.features.acl.bootstrap import AclBootstrap, bootstrap_in_primary
+from registry.features.acl.calls import AclBootstrapCall, AclReplicationCall, LoginCall
+from registry.features.acl.expiry import reap_tokens
+from registry.features.acl.logins import Logins
+from registry.features.acl.usage import UsageHandlers
+from registry.server.extensions import ServerExtension, ServerParts
+from registry.server.rpc.calls import CallHandlers
+from registry.values.acl import AclReplicationStatus
+
+
+def extension(server: ServerParts) -> ServerExtension:
+    state, acl, secondary = server.state, server.settings.acl, server.secondary
+    calls: CallHandlers = {
+        AclReplicationCall: partial(_replication_status, server),
+        **UsageHandlers(server.consensus, server.members, server.peers, server.observer).handlers(),
+    }
+    if acl is None:
+        return ServerExtension(calls={**calls, LoginCall: _reject, AclBootstrapCall: _reject})
+    logins = Logins(state, server.plugins, server.settings.facts.datacenter, secondary)
+    bootstrap = (
+        partial(bootstrap_in_primary, secondary.primary)
+        if secondary
+        else AclBootstrap(state, acl).bootstrap
+    )
+    return ServerExtension(
+        calls={**calls, LoginCall: logins.login, AclBootstrapCall: bootstrap},
+        preparations=logins.preparations(),
+        leader_tasks=[partial(reap_tokens, state.machine, state.propose)],
+    )
+
+
+async def _replication_status(
+    server: ServerParts, call: AclReplicationCall
+) -> AclReplicationStatus:
+    if not server.consensus.is_leader:
+        raise NotLeader(server.consensus.leader_id)
+    return server.secondary.replication.status if server.secondary else AclReplicationStatus()
+
+
+async def _reject(call: object) -> NoReturn:
+    raise Rejected("ACL support disabled")

@@ -1,0 +1,48 @@
+"""The command that creates the first management token."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from registry.features.acl.state.tokens import ids_error
+from registry.state.acl.setup import BOOTSTRAP_INDEX, MANAGEMENT_LINKS, bootstrap_index
+from registry.state.acl.tables import AclDuty, TokenMaker, save_token, with_current_links
+from registry.state.base import Refused, Transaction
+from registry.storage.store import Reader
+from registry.values.acl import Token
+
+#: The description of that token.
+BOOTSTRAPPED: Final = "Bootstrap Token (Global Management)"
+
+
+class BootstrapAcl(AclDuty, TokenMaker, tag="acl-bootstrap", frozen=True, kw_only=True):
+    """Create a management token, once. `reset_index` is from the reset file of the leader."""
+
+    reset_index: int = 0
+    secret: str = ""  # "" = the leader chooses it
+
+    def refusal(self, reader: Reader) -> Refused | None:
+        index = bootstrap_index(reader)
+        if index in (0, self.reset_index):
+            return None
+        if self.reset_index:
+            return Refused(
+                f"Invalid bootstrap reset index (specified {self.reset_index}, "
+                f"reset index: {index})"
+            )
+        reason = f"Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
+        return Refused(reason, "forbidden")
+
+    def apply(self, tx: Transaction) -> Token | Refused:
+        if refused := self.refusal(tx):
+            return refused
+        tx.mark_changed(BOOTSTRAP_INDEX)
+        token = Token(
+            description=BOOTSTRAPPED,
+            policies=MANAGEMENT_LINKS,
+            secret_id=self.secret,
+        )
+        token = self.completed(token)
+        if self.secret and (error := ids_error(tx, token)):
+            return Refused(error)
+        return save_token(tx, with_current_links(tx, token))

@@ -1,0 +1,37 @@
+"""Reports the rights that tokens use on this agent to a server, for `registry acl suggest`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from registry.agent.access.used_rights import UsedRights
+from registry.agent.protocols import Backend
+from registry.errors import RegistryError, Unavailable
+from registry.features.acl.usage import REPORTED_MAX, ReportUsageCall
+
+logger = logging.getLogger("registry.agent.acl")
+
+#: Pause after a round of reports, so that a busy token causes few calls; and after a failure.
+PAUSE_S, RETRY_S = 0.1, 1.0
+
+
+async def report_usage(uses: UsedRights) -> None:
+    """Report until cancelled. Each report is sent with the token that it is about."""
+    while True:
+        for token, used in (await uses.take()).items():
+            for start in range(0, len(used), REPORTED_MAX):
+                report = ReportUsageCall(tuple(used[start : start + REPORTED_MAX]))
+                await _send(uses.backend.acting_as(token), report)
+        await asyncio.sleep(PAUSE_S)
+
+
+async def _send(backend: Backend, report: ReportUsageCall) -> None:
+    while True:
+        try:
+            return await backend.ask(report)
+        except Unavailable:
+            await asyncio.sleep(RETRY_S)
+        except RegistryError as error:  # such as a token that was deleted meanwhile
+            logger.debug("the use of rights was not reported: error=%s", error)
+            return None

@@ -1,0 +1,80 @@
+"""Finds the grants of tokens in the primary datacenter, and creates the built-in objects."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from typing import Final
+
+from registry.server.acl.settings import AclSettings
+from registry.server.consensus import Consensus
+from registry.server.restores import WriteCommand
+from registry.state.acl.grants import Grant, grant_of
+from registry.state.acl.setup import SetUpAcl, bootstrap_index
+from registry.state.base import Command, Refused
+from registry.state.machine import StateMachine
+from registry.state.topics import ALL, Topic
+
+logger = logging.getLogger("registry.server.acl")
+
+#: Pause after a command was refused.
+_RETRY_S: Final = 5.0
+
+
+class StoredGrants:
+    """Implements `registry.server.access.gate.GrantSource` in the primary datacenter.
+
+    The state has all tokens, once the leader has created the built-in objects.
+    """
+
+    recheck_s = math.inf
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        consensus: Consensus,
+        propose: WriteCommand,
+        settings: AclSettings,
+    ) -> None:
+        self._machine, self._consensus, self._propose = machine, consensus, propose
+        self._setup = SetUpAcl(master_secret=settings.master_secret)
+        self.needs_preparation = True
+        machine.topics.listen(self._note_restore)
+
+    def find(self, token: str) -> Grant | None:
+        return grant_of(self._machine.reader, token)
+
+    def _note_restore(self, topics: frozenset[Topic]) -> None:
+        if ALL in topics:
+            self.needs_preparation = True
+
+    async def prepare(self, token: str, is_open: bool) -> bool:
+        """The first request can overtake the leader's tasks. It must find the master token."""
+        if not self._setup.is_needed(self._machine.reader):
+            self.needs_preparation = False
+        elif self._consensus.is_leader:
+            await self._propose(self._setup)
+        return False
+
+    async def keep_set_up(self) -> None:
+        """Create the built-in objects, now and after each restore."""
+        while True:
+            with self._machine.topics.waiting((ALL,)) as restored:
+                while self._setup.is_needed(self._machine.reader):
+                    await propose_or_pause(self._propose, self._setup)
+                self.needs_preparation = False
+                if not bootstrap_index(self._machine.reader):
+                    logger.warning(
+                        "access control has no management token, and the first client that asks "
+                        "gets one: run `registry acl bootstrap` now"
+                    )
+                await restored.event.wait()
+
+
+async def propose_or_pause(propose: WriteCommand, command: Command) -> None:
+    """Propose a command. A refusal is logged, and delays the next attempt."""
+    result = await propose(command)
+    if isinstance(result, Refused):
+        logger.warning("cannot update access control: error=%s", result.reason)
+        await asyncio.sleep(_RETRY_S)

@@ -1,0 +1,48 @@
+"""What a built-in feature receives of a server, and what it can add to it (`registry_server`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from registry.server.access.observer import RightsObserver
+from registry.server.acl.secondary import SecondaryAcl
+from registry.server.consensus import ClusterConsensus
+from registry.server.host import ReplicatedState, ServerPlugins
+from registry.server.leader import Task
+from registry.server.members import Members
+from registry.server.proposals import Preparations
+from registry.server.rpc.calls import CallHandlers
+from registry.server.rpc.peers import Peers
+from registry.server.settings import ServerSettings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerParts:
+    """The parts of a server that does not run yet. None of them checks a token."""
+
+    settings: ServerSettings
+    state: ReplicatedState
+    consensus: ClusterConsensus
+    members: Members
+    peers: Peers
+    #: Returns what plugins contribute now. A reload may change it.
+    plugins: Callable[[], ServerPlugins]
+    #: None unless this server records the use of rights.
+    observer: RightsObserver | None
+    #: None in the primary datacenter, and while access control is off.
+    secondary: SecondaryAcl | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerExtension:
+    """What one feature adds to one server."""
+
+    #: A handler runs after the caller's token was checked.
+    calls: CallHandlers = field(default_factory=dict)
+    #: For commands with `needs_preparation`. They run on the leader, after the token was checked.
+    preparations: Preparations = field(default_factory=dict)
+    leader_tasks: Sequence[Task] = ()
+
+
+Extender = Callable[[ServerParts], Sequence[ServerExtension]]
