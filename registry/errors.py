@@ -6,7 +6,7 @@ libraries are translated where they enter. `registry.http.errors` maps errors to
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from registry.urls import with_shown_urls
@@ -93,6 +93,24 @@ class SessionInvalid(Rejected):
     def __init__(self, session_id: str) -> None:
         self.session_id = session_id
         super().__init__(f'invalid session "{session_id}"')
+
+
+class CommandRefused(Rejected):
+    """The servers have refused a plugin's request. `kind` is that of `state.base.Refused`."""
+
+    def __init__(self, reason: str, kind: str) -> None:
+        self.kind = kind
+        super().__init__(reason)
+
+
+class TransactionFailed(CommandRefused):
+    """Nothing was changed. `reasons` has the failed operations by their position."""
+
+    def __init__(self, reasons: Mapping[int, str]) -> None:
+        self.reasons = reasons
+        super().__init__(
+            "; ".join(f"operation {at}: {why}" for at, why in reasons.items()), "conflict"
+        )
 
 
 class TooLarge(Rejected):

@@ -40,6 +40,7 @@ import msgspec
 import pluggy
 
 from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.plugin_api import Api, Rule
 
 if TYPE_CHECKING:
     from asyncio import Task
@@ -475,8 +476,8 @@ class HttpRoute(msgspec.Struct, frozen=True):
     |---|---|
     | `user` | the `Identity` that an auth method has found, or None |
     | `auth` | the `Rights` of the client's token |
-    | `state.catalog` | a `registry.http.catalog_reader.CatalogReader` with these rights |
-    | `state.api` | the `ApiRequest`: its `token`, and its `agent`, which reads and writes with it |
+    | `state.api` | a `registry.plugin_api.Api` with these rights, not with those of the plugin |
+    | `state.api_request` | the `ApiRequest`, as the core's handlers see it, with its `token` |
 
     A mounted application's lifespan begins after `registry_start`, and ends before `registry_stop`
     or when a reload removes the plugin's settings. Outside of it, clients receive 503.
@@ -845,6 +846,12 @@ class PluginContext(Protocol):
         ...
 
     @property
+    def api(self) -> Api:
+        """Keys, catalog, health, sessions and snapshots, with the rights that the plugin declares
+        in `registry_permissions`."""
+        ...
+
+    @property
     def client(self) -> AsyncClient:
         """An `httpx.AsyncClient` for the local agent's HTTP API: `await client.get("/v1/kv/x")`.
 
@@ -882,6 +889,17 @@ def registry_settings() -> type[msgspec.Struct]:
     are converted strictly; invalid ones are rejected with an error that names plugin and key. If a
     field has no default, the plugin stays inactive until the configuration sets it. If this raises,
     the plugin has no settings, and a configuration with settings for it is rejected. Since 0.2.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_permissions(settings: Any) -> Iterable[Rule]:
+    """Return the rights that the plugin needs for `context.api`, which denies all others.
+
+    Called at start and at each reload, on every agent; must not block. `settings` is None for a
+    plugin without any. `registry plugins info` shows the result. If this raises, the plugin has no
+    rights. Since 0.3.
     """
     raise NotImplementedError
 

@@ -14,16 +14,16 @@ from pydantic import BaseModel
 from starlette.routing import Mount
 
 from registry.hooks import HttpRoute, hookimpl
-from registry.http.catalog_reader import CatalogReader
+from registry.plugin_api import Api
 
 app = FastAPI(title="Directory of services")
 
 
-async def catalog_of(request: Request) -> CatalogReader:
-    return request.state.catalog
+async def api_of(request: Request) -> Api:
+    return request.state.api
 
 
-Catalog = Annotated[CatalogReader, Depends(catalog_of)]
+Registry = Annotated[Api, Depends(api_of)]
 
 
 class Instance(BaseModel):
@@ -33,13 +33,13 @@ class Instance(BaseModel):
 
 
 @app.get("/services")
-async def services(catalog: Catalog) -> list[str]:
+async def services(registry: Registry) -> list[str]:
     """The services that the client may read."""
-    return list(await catalog.services())
+    return list(await registry.catalog.services())
 
 
 @app.get("/services/{name}")
-async def instances(name: str, catalog: Catalog) -> list[Instance]:
+async def instances(name: str, registry: Registry) -> list[Instance]:
     """The healthy instances of a service; 403 if the client may not read it."""
     return [
         Instance(
@@ -47,7 +47,7 @@ async def instances(name: str, catalog: Catalog) -> list[Instance]:
             address=each.service.address or each.node.address,
             port=each.service.port,
         )
-        for each in await catalog.instances(name, passing=True)
+        for each in await registry.health.service(name, passing=True)
     ]
 
 

@@ -17,7 +17,7 @@ from typing import Final
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
 from registry.errors import Decision, Need, PermissionDenied
 
-__all__ = ["ACCESSES", "ALL_RIGHTS", "NO_RIGHTS", "Decision", "Need", "Rights"]
+__all__ = ["ACCESSES", "ALL_RIGHTS", "NO_RIGHTS", "CommonRights", "Decision", "Need", "Rights"]
 
 _READ_WRITE: Final = ("read", "write")
 
@@ -185,6 +185,41 @@ class _AllRights(Rights):
 
     def _decide(self, resource: str, name: str | bytes, access: str) -> tuple[bool, AclRule | None]:
         return True, None
+
+
+class CommonRights(Rights):
+    """Allows what both `first` and `second` allow."""
+
+    __slots__ = ("_parts",)
+
+    def __init__(self, first: Rights, second: Rights) -> None:
+        super().__init__(accessor=first.accessor or second.accessor)
+        self._parts = first, second
+
+    def allows(self, resource: str, name: str | bytes, access: str) -> bool:
+        return all(part.allows(resource, name, access) for part in self._parts)
+
+    def allows_all(self, resource: str, access: str) -> bool:
+        return all(part.allows_all(resource, access) for part in self._parts)
+
+    def hides_some(self, resource: str, prefix: bytes = b"") -> bool:
+        return any(part.hides_some(resource, prefix) for part in self._parts)
+
+    def hides_all(self, resource: str, prefix: bytes = b"") -> bool:
+        """False if the parts show different names, and none in common."""
+        return any(part.hides_all(resource, prefix) for part in self._parts)
+
+    def explain(self, need: Need) -> Decision:
+        first, second = (part.explain(need) for part in self._parts)
+        return second if first.allowed else first
+
+    @property
+    def observes(self) -> bool:
+        return any(part.observes for part in self._parts)
+
+    @property
+    def enforced(self) -> Rights:
+        return CommonRights(*(part.enforced for part in self._parts))
 
 
 def _merged(rules: Iterable[AclRule]) -> tuple[AclRule, ...]:

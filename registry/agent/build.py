@@ -28,6 +28,7 @@ from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.access.used_rights import UsedRights
+from registry.agent.api.api import api_of_plugin
 from registry.agent.clock import LoopClock
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
@@ -202,6 +203,7 @@ class AgentParts:
             resolver=resolver,
             used_rights=used_rights,
             answer_source=role.server.answer_source if isinstance(role, ServerRole) else None,
+            server_token=_server_token(role),
         )
         self.watches = Watches(facade, front_ends.render_watch, data_dir)
         makers = (*front_ends.makers, *(each.create for each in self._plugins.front_ends()))
@@ -211,7 +213,14 @@ class AgentParts:
         self.expiries = ExpiryWarnings(
             lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
         )
-        facts = agent_facts(lambda: facade.config, node_id, data_dir, metrics, resolver)
+        facts = agent_facts(
+            lambda: facade.config,
+            node_id,
+            data_dir,
+            metrics,
+            partial(api_of_plugin, facade),
+            resolver,
+        )
         self.lifecycle = Lifecycle(self._plugins, facts, SourcedServices(self.local))
         self.reloader = Reloader(
             resources.startup,
@@ -296,6 +305,11 @@ class AgentParts:
         self.facade.wants_origin = _wants_origin(self.facade.config, self._plugins)
         self.facade.fields_changed()
         self._config_changed()
+
+
+def _server_token(role: AgentRole) -> str:
+    gate = role.server.gate if isinstance(role, ServerRole) else None
+    return gate.server_tokens.own if gate else ""
 
 
 def _wants_origin(config: AgentConfig, plugins: Plugins) -> bool:

@@ -22,6 +22,7 @@ from registry.config.reload_plan import ReloadReport
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
 from registry.server.reading.answer_source import AnswerSource
+from registry.shares import CallBudget
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.values.bounded_dict import BoundedDict
 
@@ -64,6 +65,10 @@ class AgentFacade:
     used_rights: UsedRights | None = None
     #: None on a client agent, which has no state to keep answers from.
     answer_source: AnswerSource | None = None
+    #: The token of this server for its plugins; "" on a client agent, and without access control.
+    server_token: str = field(default="", repr=False)
+    #: Bounds the calls that plugins make through `registry.plugin_api`.
+    plugin_calls: CallBudget = field(default_factory=CallBudget)
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
     _bound: BoundedDict[str, AgentFacade] = field(

@@ -12,7 +12,7 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.state.base import ReadOptions, ReadResult
-from registry.state.catalog.health import InstanceHealth
+from registry.values.catalog import InstanceHealth
 
 
 class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ from registry.agent.protocols import RightsSource
 from registry.config.discovery import JOIN_KEYS
 from registry.config.tls import dialling_context
 from registry.config.values import AgentConfig, Tokens
+from registry.plugin_api import Api
 from registry.plugins.lifecycle import AgentFacts
 from registry.values.discovery import shown_join
 from registry.values.recorder import Recorder
@@ -33,6 +34,7 @@ def agent_facts(
     node_id: str,
     data_dir: Path | None,
     recorder: Recorder,
+    api_of: Callable[[str], Api],
     resolver: RightsSource | None = None,
 ) -> AgentFacts:
     """`current` returns the configuration, which reloads change."""
@@ -45,6 +47,7 @@ def agent_facts(
         datacenter=config.datacenter,
         is_server=config.server,
         config=msgspec.to_builtins(shown),
+        api_of=api_of,
         make_client=partial(local_client, current),
         data_dir=data_dir,
         recorder=recorder,

@@ -54,6 +54,7 @@ class Tokens(Struct, frozen=True):
     agent: Annotated[str, RELOADS, old("acl_agent_token"), flat("ACLAgentToken")] = ""
     dns: Annotated[str, RELOADS] = ""
     config_file_service_registration: Annotated[str, RELOADS] = ""
+    plugins: Annotated[str, RELOADS] = ""
 
 
 class Acl(Struct, frozen=True):

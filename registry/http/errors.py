@@ -111,6 +111,8 @@ def _unexplained_response(problem: Exception) -> ApiResponse:
         return text_response(NO_LEADER, 500)
     if isinstance(problem, DefinitionRefused):
         return _error_text(problem.reason, problem.status)
+    if isinstance(problem, errors.CommandRefused):
+        return _error_text(str(problem), REFUSED_STATUS.get(problem.kind, 500))
     if isinstance(problem, errors.PluginError):  # the reason may contain secrets
         text = f"plugin {problem.plugin} failed in {problem.hook}; the agent's log has more"
         return _error_text(text, 500)

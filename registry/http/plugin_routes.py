@@ -18,7 +18,9 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Mount
 
-from registry.acl.rights import Rights
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.agent.api.actor import Actor, Subject
+from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
 from registry.http import openapi, subjects
 from registry.http.api import (
@@ -31,14 +33,15 @@ from registry.http.api import (
     read_and_render,
 )
 from registry.http.asgi import encode_headers
-from registry.http.catalog_reader import CatalogReader
 from registry.http.mounts import ApiRoute, AsgiCall, takes_names
 from registry.http.operations import Guard
 from registry.http.pipeline import RequestPipeline
 from registry.http.public_paths import reference
 from registry.http.routing import clean_path
-from registry.http.targets import validate_datacenter
+from registry.http.targets import origin_of, validate_datacenter
+from registry.plugin_api import Api
 from registry.plugins.applications import GuardedRoute
+from registry.shares import current_caller
 from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet
@@ -82,7 +85,7 @@ async def _handle(
         given.body_bytes_max,
         user=request.identity,
         auth=await request.agent.rights(),
-        state={**state, "api": copy, "catalog": CatalogReader(copy)},
+        state={**state, "api": caller_api(copy), "api_request": copy},
     )
     response.headers = [
         (name, _public_location(request, text) if name == "Location" else text)
@@ -116,7 +119,7 @@ def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
 
     @wraps(handler)
     async def endpoint(request: Request) -> Response:
-        given = await handler(request.state.api)
+        given = await handler(request.state.api_request)
         response = (
             Response(given.body, given.status)
             if given.stream is None
@@ -130,6 +133,34 @@ def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
     return endpoint
 
 
+def caller_api(request: ApiRequest) -> Api:
+    """Return `request.state.api` for a handler that `api_endpoint` has wrapped."""
+    return cast("PluginAgent", request.agent).api
+
+
+def _api_of_client(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> Api:
+    def reaches(subject: Subject, name: str) -> None:
+        if subject == "path":
+            request.declare(subjects.of_paths(name))
+        elif subject == "prefix":
+            request.declare(subjects.of_key(name, is_prefix=True))
+        else:
+            request.declare(subjects.of_object(subject, name))
+
+    actor = Actor(
+        agent=request.home or request.agent,
+        loop=loop,
+        budget=request.agent.plugin_calls,
+        caller=current_caller.get(),
+        token=request.token,
+        declared=lambda: ALL_RIGHTS,
+        reaches=reaches,
+        origin=origin_of(request, ""),
+        options=replace(request.options, datacenter=request.agent.datacenter),
+    )
+    return AgentApi(actor)
+
+
 class PluginAgent:
     """The agent for a plugin's handler. Reads and writes run on the agent's event loop."""
 
@@ -138,6 +169,7 @@ class PluginAgent:
     ) -> None:
         self._agent, self._loop, self._request = agent, loop, request
         self.config, self.token = agent.config, agent.token
+        self.api = _api_of_client(request, loop)
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
 

@@ -266,11 +266,16 @@ def with_origin(request: ApiRequest, command: Command) -> Command:
     Without identity and reason, the command stays unchanged, unless a plugin wants the address.
     Raise `HttpError` 400 if the reason is too long.
     """
-    reason = REASON.of(request) or ""
+    origin = origin_of(request, REASON.of(request) or "")
+    return command if origin is None else replace(command, origin=origin)
+
+
+def origin_of(request: ApiRequest, reason: str) -> WriteOrigin | None:
+    """Return the origin of the request's writes, or None if nothing needs it."""
     identity = request.identity
     if not reason and identity is None and not request.agent.wants_origin:
-        return command
+        return None
     origin = WriteOrigin(request.client[0], reason)
     if identity is not None:
         origin = replace(origin, identity=identity.name, roles=identity.roles)
-    return replace(command, origin=origin)
+    return origin

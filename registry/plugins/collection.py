@@ -13,7 +13,9 @@ import msgspec
 import pluggy
 
 from registry import hooks
+from registry.acl.rights import Rights
 from registry.errors import ConfigError, PluginError, RegistryError
+from registry.plugin_api import Rule
 from registry.plugins import feature_hooks, guards
 from registry.plugins.applications import GuardedRoute
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
@@ -184,8 +186,23 @@ class Plugins:
         """
         is_running = self._settings is not None
         self._replace_settings(settings, is_running=is_running)
+        self._collect_permissions()
         if self._required and not is_running:
             self._validate_required()
+
+    def _collect_permissions(self) -> None:
+        hook = "registry_permissions"
+        for record in self.records(hook):
+            rules = []
+            if self.is_configured(record):
+                rules = self._contribution(
+                    hook, Rule, record, settings=self.settings_of(record.name)
+                )
+            record.rights = Rights(rule.as_acl_rule(f"plugin {record.name}") for rule in rules)
+
+    def declared_rights(self, name: str) -> Rights:
+        """The rights that a plugin declares with its current settings."""
+        return self._records[name].rights
 
     def _validate_required(self) -> None:
         self.collect_all()
@@ -439,12 +456,14 @@ class Plugins:
                     collected.append(item)
         return collected
 
-    def _contribution(self, hook: str, kind: type[T], record: PluginRecord) -> list[T]:
+    def _contribution(
+        self, hook: str, kind: type[T], record: PluginRecord, **arguments: Any
+    ) -> list[T]:
         """Ask one plugin for its contributions. Empty if it fails or returns wrong types."""
 
         def items() -> list[Any]:
             # Consume the result within the call: it may be a generator, which runs plugin code.
-            result = self.hook_of(record, hook)()
+            result = self.hook_of(record, hook)(**arguments)
             if not isinstance(result, Iterable | None):
                 raise TypeError(f"gave {type(result).__name__}, expected a list of {kind.__name__}")
             return [] if result is None else list(result)

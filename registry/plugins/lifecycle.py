@@ -14,6 +14,7 @@ import msgspec
 
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
+from registry.plugin_api import Api
 from registry.plugins.applications import GuardedRoute
 from registry.plugins.collection import Plugins
 from registry.plugins.metrics import BufferedMetrics
@@ -45,6 +46,8 @@ class AgentFacts(msgspec.Struct, frozen=True):
     datacenter: str
     is_server: bool
     config: Mapping[str, Any]
+    #: Returns the API for the plugin with a name.
+    api_of: Callable[[str], Api]
     #: Creates a client for the agent's own HTTP API.
     make_client: Callable[[], AsyncClient]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
@@ -62,6 +65,7 @@ class _Context:
         self.node_name, self.node_id = facts.node_name, facts.node_id
         self.datacenter, self.is_server = facts.datacenter, facts.is_server
         self.config = facts.config
+        self.api = facts.api_of(record.name)
         self.tasks = Supervisor(record)
         self.metrics = BufferedMetrics(record.name, facts.recorder)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")

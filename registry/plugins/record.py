@@ -14,6 +14,7 @@ from functools import partial
 from types import FrameType, TracebackType
 from typing import Any, NamedTuple
 
+from registry.acl.rights import NO_RIGHTS, Rights
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
 from registry.shares import Budget, current_caller
@@ -118,6 +119,8 @@ class PluginRecord:
     breakers: dict[str, Breaker] = field(default_factory=dict)
     #: The supervised tasks that have not ended. The plugin's thread changes the list.
     tasks: list[TaskStatus] = field(default_factory=list)
+    #: What the plugin declares in `registry_permissions`.
+    rights: Rights = NO_RIGHTS
     on_event: Callable[[HookEvent], None] = field(kw_only=True)
     threads: PluginThreads = field(init=False)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
@@ -288,6 +291,7 @@ class PluginRecord:
             "Version": self.version,
             "Source": self.source,
             "Hooks": list(self.hooks),
+            "Permissions": [rule.text for rule in self.rights.rules],
             "NeedsRestart": list(self.needs_restart),
             "Errors": list(self.errors),
             "ErrorCount": self.errors_total,

@@ -25,6 +25,7 @@ from registry.raft.shell.driver import RaftDriver
 from registry.server.access.calls import CheckedCalls
 from registry.server.access.gate import Gate, GrantSource
 from registry.server.access.mixed import OtherGates
+from registry.server.access.server_tokens import ServerTokens
 from registry.server.access.unchecked import UncheckedCalls, UncheckedWrites
 from registry.server.access.writes import CheckedWrites
 from registry.server.acl.secondary import SecondaryAcl, SecondaryReads
@@ -64,6 +65,7 @@ from registry.server.rpc.calls import (
     MovedCall,
     PeersCall,
     SealCall,
+    ServerTokenCall,
 )
 from registry.server.rpc.confirmation import Confirmation
 from registry.server.rpc.endpoint import ServerCalls
@@ -328,9 +330,11 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         relay = core.datacenters.relay
         grants = secondary = SecondaryAcl(acl, machine, propose, relay, host.replication_token)
         keep_current = secondary.replication.run
+    server_tokens = ServerTokens(core.settings.facts.node_id, driver, core.peers)
     gate = Gate(
         machine,
         grants,
+        server_tokens,
         SecretKeeper(machine, acl.secrets),
         host.observer,
         datacenter=datacenter,
@@ -469,4 +473,5 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         **DatacenterHandlers(core.datacenters, core.host.gossip).handlers(),
         **dict.fromkeys((MigrateCall, SealCall, MovedCall), migrations.answer),
         LeavingCall: core.departure.answer,
+        **({ServerTokenCall: access.gate.server_tokens.answer} if access.gate else {}),
     }

@@ -151,6 +151,14 @@ class Check(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=T
     name_limit = CHECK_NAME
 
 
+class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
+    """An instance, its node, and the checks of both. The node's checks come first."""
+
+    node: Node
+    service: Service
+    checks: list[Check]
+
+
 # Rules that both the agent and the catalog enforce. The error texts are part of the API.
 
 #: Limits of metadata (compatibility.md, section 9).

@@ -5,8 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from registry.values.bounds import Unsigned
+from registry.values.durations import HOUR
 
 RELEASE, DELETE = "release", "delete"
+
+TTL_NS_MAX = 24 * HOUR
 
 
 class ServiceCheck(msgspec.Struct, frozen=True):

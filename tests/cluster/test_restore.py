@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from registry.agent.snapshot_file import write_archive
 from registry.background import in_background
 from registry.client import AgentUnreachable
-from registry.http.shapes.snapshot_file import write_archive
 from registry.state.backup.dump import StateDump, write_dump
 from registry.state.kv import KvSet
 from registry.testing.process import AgentProcess

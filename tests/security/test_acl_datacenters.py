@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from registry.agent.snapshot_file import write_archive
 from registry.background import in_background
 from registry.client import ApiError, Client, Settings
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
-from registry.http.shapes.snapshot_file import write_archive
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address
 from registry.testing.process import AgentProcess, wait_until

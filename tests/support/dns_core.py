@@ -38,7 +38,7 @@ from registry.features.dns.rules import Rules
 from registry.features.mesh import plugin as mesh
 from registry.features.queries import plugin as queries
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.health import InstanceHealth
+from registry.values.catalog import InstanceHealth
 from support.state import Replica
 
 #: The time of all questions. It becomes the SOA serial number, so it must be easy to recognize.

@@ -83,7 +83,7 @@ class Endpoint:
     async def serve(self, request: Request) -> Response:
         if self._context is None:
             raise HttpError(503, "prometheus-sd: the agent is starting")
-        api: ApiRequest = request.state.api
+        api: ApiRequest = request.state.api_request
         search = _Search(self._context, api)
         names = sorted(set(api.query.get_all("service"))) or await search.services()
         if len(names) > CONCURRENT_MAX and "service" in api.query:

@@ -24,6 +24,7 @@ KINDS: Final = (
     "replication",
     "dns",
     "config_file_service_registration",
+    "plugins",
 )
 #: Former names, in requests and in the file.
 OLD_KINDS: Final = {
@@ -57,6 +58,8 @@ class AgentTokens:
     dns: str
     #: For services and checks from files that have no token of their own.
     config_file_service_registration: str
+    #: For what plugins do on a client agent or in other datacenters. By default the agent token.
+    plugins: str
 
     def __init__(self, acl: Acl | None = None, data_dir: Path | None = None) -> None:
         self._acl = acl = acl or Acl()
@@ -101,6 +104,7 @@ class AgentTokens:
             setattr(self, kind, token)
         self.agent = self.agent or self.default
         self.dns = self.dns or self.default
+        self.plugins = self.plugins or self.agent
         for listener in self.listeners:
             listener()
 

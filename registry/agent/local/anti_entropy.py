@@ -308,7 +308,7 @@ class AntiEntropy:
             there = remote.get(service_id)
             if there is not None and service.definition.enable_tag_override:
                 self._local.override_tags(service, there.tags or ())
-            if there is None or _plain(_catalog_service(service)) != _plain(there):
+            if there is None or _plain(catalog_service(service)) != _plain(there):
                 self._local.unsynced_services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
@@ -400,7 +400,7 @@ class AntiEntropy:
 
     async def _register(self, service: LocalService | None, checks: list[LocalCheck]) -> None:
         """Register a service and its checks in one write, so that readers never see only a part."""
-        record = _catalog_service(service) if service else None
+        record = catalog_service(service) if service else None
         sent = tuple(_catalog_check(check, self._node.node) for check in checks)
         command = replace(self._node, service=record, checks=sent, skip_node_update=True)
         if service is not None:
@@ -505,7 +505,7 @@ def _same_node(ours: Register, theirs: Node) -> bool:
     return known == (ours.id, ours.address, ours.tagged_addresses, ours.node_meta, ours.locality)
 
 
-def _catalog_service(service: LocalService) -> Service:
+def catalog_service(service: LocalService) -> Service:
     given = service.definition
     return Service(
         id=given.id,

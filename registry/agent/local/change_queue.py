@@ -33,17 +33,19 @@ class LocalChange:
     removed_service: str = ""
     removed_checks: Sequence[str] = ()
     token: str = ""  # for the removals from the catalog
+    is_stored: bool = True  # False: the new records only delete the stored ones that they replace
 
     def encoded(self) -> EncodedRecords:
         services: dict[str, StoredService | None] = {}
         if self.service is not None:
-            services[self.service.service.id] = self.service
+            services[self.service.service.id] = self.service if self.is_stored else None
         if self.removed_service:
             services[self.removed_service] = None
         checks: dict[str, StoredCheck | None] = dict.fromkeys(self.removed_checks)
         for check in self.checks:
             kind = check.type_name if check.runner is None else ""
-            checks[check.check_id] = StoredCheck(check=check.definition, type=kind)
+            stored = StoredCheck(check=check.definition, type=kind)
+            checks[check.check_id] = stored if self.is_stored else None
         return encode_change(services, checks)
 
 

@@ -269,14 +269,16 @@ class LocalState:
         *,
         client: str = "",
         replace_checks: bool = False,
+        is_stored: bool = True,
         authorize: _Authorize = _allow,
     ) -> None:
         """Register a service with its checks, or update the one with the same id.
 
         Existing checks stay, with their state, unless `replace_checks` is set; maintenance mode
         always stays. `client` is the address of the client that registers the service, "" for this
-        machine. Raises `Rejected` or `DefinitionRefused` if a definition is invalid, and
-        `StorageError` if it cannot be stored; then nothing has changed.
+        machine. Without `is_stored`, the service ends with the agent. Raises `Rejected` or
+        `DefinitionRefused` if a definition is invalid, and `StorageError` if it cannot be stored;
+        then nothing has changed.
         """
         sent = service_checks(definition)
 
@@ -288,7 +290,9 @@ class LocalState:
             stale = [each for each in old if each not in ids and not is_maintenance_id(each)]
             stored = StoredService(service=service, client=client)
             checks = list(map(self._prepare, given))
-            return LocalChange(service=stored, checks=checks, removed_checks=stale)
+            return LocalChange(
+                service=stored, checks=checks, removed_checks=stale, is_stored=is_stored
+            )
 
         await self._changes.submit(
             plan, definition.id or definition.name, *(each.id for each in sent)

@@ -48,6 +48,7 @@ AGENT_TOKENS = {
     "replication": "replication",
     "dns": "dns",
     "config_file_service_registration": "config_file_service_registration",
+    "plugins": "plugins",
 }
 
 
@@ -186,7 +187,7 @@ def delete(call: Invocation) -> None:
 @command("acl set-agent-token [options] TYPE TOKEN")
 def set_agent_token(call: Invocation) -> None:
     """Gives a token to a running agent. TYPE is default, agent, recovery (formerly master),
-    replication, dns or config_file_service_registration.
+    replication, dns, plugins or config_file_service_registration.
     TOKEN is the secret, @FILE, or - for standard input.
     """
     call.validate_argument_count(2)

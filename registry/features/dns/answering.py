@@ -41,7 +41,7 @@ from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.shares import Budget, current_caller
 from registry.state.base import ReadOptions, ReadResult
-from registry.state.catalog.health import InstanceHealth
+from registry.values.catalog import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
 
 logger = logging.getLogger("registry.agent.dns")

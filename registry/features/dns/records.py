@@ -16,8 +16,7 @@ from dns.rdatatype import RdataType
 
 from registry.config.values import Soa
 from registry.features.dns.names import labels_of
-from registry.state.catalog.health import InstanceHealth
-from registry.values.catalog import CRITICAL, PASSING, Node, ServicePort
+from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Node, ServicePort
 
 #: A name as its labels. The last label, the root, is empty.
 NameLabels = tuple[bytes, ...]

@@ -46,14 +46,14 @@ from registry.features.dns.names_below import HasNamesBelow
 from registry.features.dns.records import AnswerRecord, InstanceAddress, NameLabels, Record
 from registry.features.dns.rules import Rules, ttl_seconds
 from registry.state.base import Query
-from registry.state.catalog.health import InstanceHealth, ServiceHealth
+from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.queries import (
     AddressOwners,
     FindAddress,
     NodeServices,
     NodeServicesResult,
 )
-from registry.values.catalog import SERVERS_SERVICE_ID, Node
+from registry.values.catalog import SERVERS_SERVICE_ID, InstanceHealth, Node
 
 #: Most name servers in an NS answer.
 NAME_SERVERS_MAX = 3

@@ -34,12 +34,13 @@ from registry.state.access.catalog import (
     may_read_instance,
 )
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
-from registry.state.catalog.health import InstanceHealth, ServiceHealth
+from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.records import fold, service_topic
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
+from registry.values.catalog import InstanceHealth
 from registry.values.proxy_settings import Settings, folded
 from registry.values.quote import quote
 

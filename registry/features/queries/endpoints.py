@@ -92,7 +92,7 @@ from registry.http.shapes.catalog_views import (
 from registry.http.shapes.views import View, derived_from
 from registry.http.targets import validate_datacenter, write
 from registry.state.base import ReadResult, Refused
-from registry.state.catalog.health import InstanceHealth
+from registry.values.catalog import InstanceHealth
 from registry.values.durations import MILLISECOND
 
 routes = Routes()

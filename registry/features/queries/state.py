@@ -34,13 +34,13 @@ from registry.state.access import any_token, unfiltered
 from registry.state.access.catalog import may_read_instance
 from registry.state.base import Command, DiscoveryQuery, Query, Refused, Transaction, max_index
 from registry.state.catalog import coordinates
-from registry.state.catalog.health import InstanceHealth, with_checks
+from registry.state.catalog.health import with_checks
 from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
 from registry.state.catalog.records import fold
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, PASSING
+from registry.values.catalog import CRITICAL, PASSING, InstanceHealth
 from registry.values.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"

@@ -33,14 +33,13 @@ from registry.state.sessions import (
     SessionRenew,
     SessionsOfNode,
 )
-from registry.values.durations import HOUR, format_duration, parse_duration
-from registry.values.session import DELETE, RELEASE, ServiceCheck, Session
+from registry.values.durations import format_duration, parse_duration
+from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, ServiceCheck, Session
 
 routes = Routes()
 
 DEFAULT_LOCK_DELAY_NS: Final = 15_000_000_000
 DEFAULT_CHECK: Final = "serfHealth"
-TTL_NS_MAX: Final = 24 * HOUR
 
 #: A number below this is a lock delay in seconds; larger ones are nanoseconds.
 _SECONDS_BELOW: Final = 1000

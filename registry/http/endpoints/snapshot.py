@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import IO
 
+from registry.agent.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
 from registry.background import in_background
 from registry.errors import Corrupt
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers
@@ -13,7 +14,6 @@ from registry.http.bodies import BODY_TOO_LARGE
 from registry.http.errors import accepted
 from registry.http.operations import BYTES, Body, QueryFlag, Refusal, indexed
 from registry.http.params import DATACENTER, STALE
-from registry.http.shapes.snapshot_file import STATE_BYTES_MAX, read_archive, spool, write_archive
 from registry.http.targets import validate_datacenter
 from registry.server.restores import replace_state
 from registry.server.rpc.calls import DumpCall, FactsCall

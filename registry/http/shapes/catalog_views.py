@@ -15,11 +15,19 @@ from msgspec import UNSET, UnsetType
 
 from registry.http.shapes.mesh_settings import ConnectSettings, ProxySettings, proxy_view
 from registry.http.shapes.views import View
-from registry.state.catalog.health import InstanceHealth
 from registry.state.catalog.queries import ServiceInstance
 from registry.urls import MASK, shown_url, sounds_secret, with_shown_urls
 from registry.values.api_names import spelled
-from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort, Weights
+from registry.values.catalog import (
+    Check,
+    CheckSpec,
+    InstanceHealth,
+    Locality,
+    Node,
+    Service,
+    ServicePort,
+    Weights,
+)
 from registry.values.durations import format_duration
 
 

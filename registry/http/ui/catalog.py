@@ -22,8 +22,9 @@ from registry.http.shapes.catalog_views import (
     instance_view,
 )
 from registry.http.shapes.overviews import SUMMARIES, UiNodeView, encode_summaries, node_view
-from registry.state.catalog.health import AllHealth, InstanceHealth, NodeHealth
+from registry.state.catalog.health import AllHealth, NodeHealth
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices, sum_up
+from registry.values.catalog import InstanceHealth
 
 routes = Routes()
 

@@ -62,7 +62,9 @@ class CheckedCalls:
         consensus, gate = self.consensus, self.gate
         if token or self.is_secondary:
             await gate.prepare(token, call.ignores_token)
-        if call.ignores_token and not (token and consensus.leader_id):
+        if gate.server_tokens.is_valid(token) or (
+            call.ignores_token and not (token and consensus.leader_id)
+        ):
             return gate.clearance(token, ignores_token=True).rights
         if consensus.is_leader:
             await self.state.admit(ReadOptions())

@@ -15,9 +15,10 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.rights import NO_RIGHTS, Rights
+from registry.acl.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 from registry.errors import TokenNotFound
 from registry.server.access.observer import RightsObserver
+from registry.server.access.server_tokens import ServerTokens, is_server_token
 from registry.server.secrets.keeper import SecretKeeper
 from registry.state.acl.grants import RIGHTS_TOPIC, Grant, rights_of
 from registry.state.base import Query, WriteOrigin
@@ -49,6 +50,7 @@ class Clearance:
 
 
 _UNKNOWN: Final = Clearance(NO_RIGHTS)
+_SERVER: Final = Clearance(ALL_RIGHTS)
 
 
 class GrantSource(Protocol):
@@ -75,6 +77,7 @@ class Gate:
         self,
         machine: StateMachine,
         grants: GrantSource,
+        server_tokens: ServerTokens,
         secrets: SecretKeeper,
         observer: RightsObserver | None,
         *,
@@ -83,6 +86,7 @@ class Gate:
         key_list_policy: bool,
     ) -> None:
         self._grants = grants
+        self.server_tokens = server_tokens
         self._reader = machine.reader
         self._datacenter = datacenter
         self._default_policy = default_policy
@@ -106,18 +110,24 @@ class Gate:
             known = self._look_up(token)
         if known is not None and not (known.ends_s and known.ends_s <= time.time()):
             return known
+        if self.server_tokens.is_valid(token):
+            return _SERVER
         if ignores_token:
             return _UNKNOWN
         raise TokenNotFound
 
-    @property
-    def needs_preparation(self) -> bool:
+    def needs_preparation(self, token: str) -> bool:
         """Whether `prepare` has anything to do."""
-        return self._grants.needs_preparation
+        return self._grants.needs_preparation or is_server_token(token)
 
     async def prepare(self, token: str, ignores_token: bool) -> None:
         """To be awaited before `clearance`, with the same arguments."""
-        may_differ = self.needs_preparation and await self._grants.prepare(token, ignores_token)
+        if is_server_token(token):
+            await self.server_tokens.confirm(token)
+            if self.server_tokens.is_valid(token):
+                return  # it must not be sent to the primary datacenter
+        grants = self._grants
+        may_differ = grants.needs_preparation and await grants.prepare(token, ignores_token)
         if may_differ and (known := self._known.get(token)):
             known.version = -1
 

@@ -83,7 +83,7 @@ class AnswerSource:
         gate = self._gate
         if gate is None:
             return _UNCHECKED
-        if gate.observer is not None or gate.needs_preparation:
+        if gate.observer is not None or gate.needs_preparation(token):
             return None
         try:
             return gate.clearance(token)

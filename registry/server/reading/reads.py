@@ -182,7 +182,7 @@ class Reads:
             await is_set_within(own_checks, OWN_CHECKS_WAIT_S)
         while True:
             mode = await self.admit(options)
-            if self._access is not None and self._access.needs_preparation:
+            if self._access is not None and self._access.needs_preparation(token):
                 await self._access.prepare_read(query, token)
             generation = self._machine.generation
             try:

@@ -19,7 +19,7 @@ def validate_caller(caller: Caller, call: calls.Call[Any], rules: SecurityRules)
     match call:
         case calls.PeersCall() | calls.LeavingCall() | calls.RemoveCall(comes_back=True):
             caller.validate_server()
-        case calls.SealCall() | calls.MovedCall() | calls.HealthCall():
+        case calls.SealCall() | calls.MovedCall() | calls.HealthCall() | calls.ServerTokenCall():
             caller.validate_server()
         case calls.LeaderCall(hop=hop) if hop:
             caller.validate_server()

@@ -57,7 +57,7 @@ from registry.state.catalog.records import (
 )
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
-from registry.values.catalog import PASSING, Check, Node, Service
+from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
 
 #: The tables (and indexes) of queries over the whole catalog.
 _TABLES = ("nodes", "services", "checks")
@@ -67,14 +67,6 @@ _NODES_KEPT = 10_000
 
 #: Selects checks in all states.
 ANY_STATE = "any"
-
-
-class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
-    """An instance, its node, and the checks of both. The node's checks come first."""
-
-    node: Node
-    service: Service
-    checks: list[Check]
 
 
 def _is_passing(instance: InstanceHealth) -> bool:

@@ -14,11 +14,12 @@ from registry.state.access import (
     unfiltered,
 )
 from registry.state.base import Listing, Rows
-from registry.state.catalog.health import AllHealth, InstanceHealth, ServiceHealth
+from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.lookup import instance_topics
 from registry.state.catalog.records import fold, service_topic
 from registry.state.topics import Topic
 from registry.storage.store import Reader
+from registry.values.catalog import InstanceHealth
 
 #: The metadata key that names the external system that registered a service.
 _EXTERNAL_SOURCE = "external-source"

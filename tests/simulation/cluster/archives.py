@@ -6,8 +6,8 @@ import io
 
 import msgspec
 
+from registry.agent.snapshot_file import read_archive, write_archive
 from registry.background import Pace
-from registry.http.shapes.snapshot_file import read_archive, write_archive
 from registry.state.backup.dump import StateDump, read_dump, write_dump
 from registry.state.kv import ENTRIES, KvEntry
 from registry.storage.memory import MemoryStore

@@ -173,6 +173,8 @@ SHOWN_BY = {
     "unit/agent/access/test_tokens.py::test_files_without_a_token_use_the_registration_token": (
         "acl.tokens.config_file_service_registration"
     ),
+    "security/test_plugin_authority.py::"
+    "test_a_client_agent_has_the_declared_rights_that_its_token_has": "acl.tokens.plugins",
     "unit/agent/access/test_tokens.py::test_the_initial_management_token": (
         "acl.tokens.initial_management"
     ),

@@ -154,7 +154,9 @@ async def test_a_handler_reads_and_writes_in_process(serve: Serve, datacenter: s
 
 async def test_the_rules_of_the_api_apply_to_a_mount(protocol: str, tmp_path: Path) -> None:
     async def show(request: Request) -> Response:
-        return JSONResponse([request.state.api.token, request.auth.allows("key", "b", "read")])
+        return JSONResponse(
+            [request.state.api_request.token, request.auth.allows("key", "b", "read")]
+        )
 
     mount = Mount("/v1/mine", Starlette(routes=[Route("/{key}", show)]))
     plugin = plugin_with(HttpRoute(mount, needs=("key", "{argument}", "read")))

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Mapping
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -94,7 +95,7 @@ def test_reports_of_the_configuration_hide_credentials() -> None:
     loaded = load(*(f"-{flag}=provider=cloud then=x api_key=hunter2" for flag in flags))
     shown = debug_config(loaded.config)
     assert shown["RetryJoinLAN"] == ["provider=cloud then=x api_key=hidden"]
-    for_plugins = agent_facts(lambda: loaded.config, "", None, NullRecorder()).config
+    for_plugins = agent_facts(lambda: loaded.config, "", None, NullRecorder(), Mock()).config
     assert "hunter2" not in json.dumps([shown, plan_reload(load(), loaded).plain()])
     assert "hunter2" not in repr(for_plugins)
 

@@ -7,6 +7,7 @@ import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import httpx
 import msgspec
@@ -57,6 +58,7 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         datacenter="dc1",
         is_server=True,
         config={"node_name": "node1"},
+        api_of=Mock(),
         make_client=httpx.AsyncClient,
         data_dir=data_dir,
         recorder=NullRecorder(),

@@ -16,11 +16,14 @@ import tempfile
 import time
 import zlib
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import IO, Any
+
+import msgspec
 
 from registry.background import Pace
 from registry.errors import Corrupt
-from registry.http.api import encode_json
+from registry.plugin_api import SnapshotInfo
 from registry.state.backup.dump import StateDump, read_dump
 from registry.state.backup.rows import RowReader
 from registry.state.machine import SCHEMA
@@ -95,7 +98,7 @@ def _meta(dump: StateDump, servers: list[dict[str, Any]], size: int) -> bytes:
         },
         "Size": size,
     }
-    return encode_json(meta)
+    return msgspec.json.encode(meta)
 
 
 def _add(tar: tarfile.TarFile, name: str, content: IO[bytes], size: int) -> None:
@@ -112,15 +115,32 @@ def read_archive(archive: IO[bytes], pace: Pace) -> IO[bytes]:
     """
     state = spool()
     try:
-        _verify(*_members(archive, state, pace))
-        state.seek(0)
-        for _ in RowReader(SCHEMA.modules).validate_rows(pace.through(read_dump(_pieces(state)))):
-            """Iterating validates each row."""
+        _unpack(archive, state, pace)
     except BaseException:
         state.close()
         raise
     state.seek(0)
     return state
+
+
+def inspect_archive(path: Path, pace: Pace) -> SnapshotInfo:
+    """Verify a snapshot file like `read_archive`, and return what it says about itself."""
+    with path.open("rb") as archive, spool() as state:
+        meta = _unpack(archive, state, pace)
+        size = state.seek(0, io.SEEK_END)
+    index, term = meta.get("Index"), meta.get("Term")
+    if not (isinstance(index, int) and isinstance(term, int)):
+        raise Corrupt("meta.json has no index or no term")
+    return SnapshotInfo(index=index, term=term, state_bytes=size)
+
+
+def _unpack(archive: IO[bytes], state: IO[bytes], pace: Pace) -> dict[str, Any]:
+    """Write the verified `state.bin` to `state`, and return the content of `meta.json`."""
+    meta = _verified_meta(*_members(archive, state, pace))
+    state.seek(0)
+    for _ in RowReader(SCHEMA.modules).validate_rows(pace.through(read_dump(_pieces(state)))):
+        """Iterating validates each row."""
+    return meta
 
 
 def _pieces(file: IO[bytes]) -> Iterator[bytes]:
@@ -155,7 +175,7 @@ def _members(
     return texts, sums
 
 
-def _verify(texts: dict[str, bytes], sums: dict[str, str]) -> None:
+def _verified_meta(texts: dict[str, bytes], sums: dict[str, str]) -> dict[str, Any]:
     for name in (_META, _STATE, _SUMS):
         if name not in sums:
             raise Corrupt(f"the snapshot has no {name}")
@@ -172,3 +192,4 @@ def _verify(texts: dict[str, bytes], sums: dict[str, str]) -> None:
         raise Corrupt(f"failed to decode meta.json: {problem}") from problem
     if not isinstance(meta, dict) or meta.get("Version") != 1:
         raise Corrupt("unsupported snapshot version")
+    return meta

@@ -1,0 +1,167 @@
+"""`Actor`: runs the calls of a plugin on the agent's event loop, with the right token."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Literal, TypeVar
+
+from msgspec.structs import replace
+
+from registry.acl.rights import ALL_RIGHTS, CommonRights, Need, Rights
+from registry.agent.facade import AgentFacade
+from registry.errors import (
+    CommandRefused,
+    Corrupt,
+    NoPath,
+    PermissionDenied,
+    Rejected,
+    TokenNotFound,
+    Unavailable,
+)
+from registry.plugin_api import Read, Result
+from registry.shares import CallBudget, CallerPath, current_caller
+from registry.state.base import Command, Query, ReadOptions, Refused, WriteOrigin
+from registry.state.machine import decode_command, decode_query, encode_command, encode_query
+from registry.values.durations import SECOND
+
+T = TypeVar("T")
+
+#: What a call reaches: a key, all keys with a prefix, a service, a node, or an endpoint's path.
+Subject = Literal["key", "prefix", "service", "node", "path"]
+
+#: A blocking read ends up to this part earlier, so that watches that began together spread out.
+_JITTER = 1 / 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Actor:
+    """A plugin, or the client of a plugin's route. Its methods may be called on any event loop."""
+
+    agent: AgentFacade
+    loop: asyncio.AbstractEventLoop
+    budget: CallBudget
+    caller: CallerPath
+    #: None for the plugin itself.
+    token: str | None
+    #: Returns the rights that the plugin declares now; all rights for a client.
+    declared: Callable[[], Rights]
+    #: Is told what each call reaches, and may raise to refuse it.
+    reaches: Callable[[Subject, str], None]
+    origin: WriteOrigin | None
+    options: ReadOptions
+
+    # Rights
+
+    @property
+    def _is_server(self) -> bool:
+        """Whether calls have the authority of this server, which ends with its datacenter."""
+        is_home = self.options.datacenter == self.agent.datacenter
+        return self.token is None and is_home and bool(self.agent.server_token)
+
+    def current_token(self) -> str:
+        if self.token is not None:
+            return self.token
+        return self.agent.server_token if self._is_server else self.agent.tokens.plugins
+
+    async def token_rights(self) -> Rights:
+        """Return the rights of the token. Call it on the agent's event loop."""
+        if self._is_server:
+            return ALL_RIGHTS
+        return await self.agent.acting_as(self.current_token()).rights()
+
+    async def rights(self) -> Rights:
+        of_token, declared = await self.run(self.token_rights), self.declared()
+        if ALL_RIGHTS in (of_token, declared):
+            return declared if of_token is ALL_RIGHTS else of_token
+        return CommonRights(declared, of_token)
+
+    def require(self, resource: str, name: str, access: str) -> None:
+        """Raise `PermissionDenied` unless the plugin has declared this right."""
+        if not self.declared().allows(resource, name, access):
+            raise self._undeclared(Need(resource, name, access))
+
+    def require_some(self, resource: str, prefix: str = "") -> None:
+        """The same for a list that would always be empty."""
+        if self.declared().hides_all(resource, prefix.encode("utf-8", "surrogateescape")):
+            raise self._undeclared(Need(resource, prefix, "read"))
+
+    def _undeclared(self, need: Need) -> PermissionDenied:
+        right = f"{need.resource}:{need.access} on {need.name!r}"
+        text = f"Permission denied: the plugin does not declare {right} in registry_permissions"
+        return PermissionDenied(text, self.declared().explain(need))
+
+    # Calls
+
+    async def run(self, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
+        """Await `work` on the agent's event loop, within the caller's share."""
+        admitted = self._admitted(work, blocks)
+        if asyncio.get_running_loop() is self.loop:
+            return await admitted
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(admitted, self.loop))
+
+    async def _admitted(self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
+        before = current_caller.set(self.caller)
+        try:
+            return await self.budget.run(0, work, blocks=blocks)
+        except TokenNotFound as error:
+            if self._is_server:
+                raise Unavailable("this server is not in the Raft configuration") from error
+            raise
+        finally:
+            current_caller.reset(before)
+
+    def target(self) -> AgentFacade:
+        """Return the facade for the token and the datacenter. Call it on the agent's event loop."""
+        agent, name = self.agent.acting_as(self.current_token()), self.options.datacenter
+        there = agent if name == agent.datacenter else agent.elsewhere(name)
+        if there is None:
+            raise NoPath
+        return there
+
+    async def write(self, command: Command) -> Any:
+        """Return the result of a command. Raises `CommandRefused` in place of a `Refused`."""
+        valid = _validated(replace(command, origin=self.origin), encode_command, decode_command)
+        return _accepted(await self.run(lambda: self.target().write(valid)))
+
+    async def fetch(self, query: Query, index: int = 0, wait_s: float = 0) -> Result[Any]:
+        """Return the result of a query, which blocks if `index` is set."""
+        valid = _validated(query, encode_query, decode_query)
+        wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
+        wait_ms = round(wait_s * 1000 * (1 - random.uniform(0, _JITTER)))
+        options = replace(self.options, min_index=index, wait_ms=wait_ms)
+        found = await self.run(lambda: self.target().read(valid, options), blocks=bool(index))
+        value, index = _accepted(found.value), found.index or 1
+        return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
+
+    def read(
+        self, query: Query, validate: Callable[[], None], convert: Callable[[Any], T]
+    ) -> Read[T]:
+        """Return a read that calls `validate`, and `convert` with the value that may be seen."""
+
+        async def run(index: int, wait_s: float) -> Result[T]:
+            validate()
+            result = await self.fetch(query, index, wait_s)
+            validate()  # a reload may have changed the declaration meanwhile
+            value, declared = result.value, self.declared()
+            if value is not None and declared is not ALL_RIGHTS:
+                value = query.visible(declared, value)
+            return replace(result, value=convert(value))
+
+        return Read(run)
+
+
+def _validated(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> T:
+    """Return a copy with validated types, which shares no list or dictionary with the plugin."""
+    try:
+        return decode(encode(message))
+    except (Corrupt, TypeError, ValueError, OverflowError) as error:
+        raise Rejected(f"invalid argument: {error.__cause__ or error}") from error
+
+
+def _accepted(result: Any) -> Any:
+    if isinstance(result, Refused):
+        raise CommandRefused(result.reason, result.kind)
+    return result

@@ -1,0 +1,73 @@
+"""`AgentApi`: all parts of the API for one actor."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+
+from msgspec.structs import replace
+
+from registry.acl.rights import Rights
+from registry.agent.api.actor import Actor
+from registry.agent.api.catalog import AgentCatalog, AgentHealth
+from registry.agent.api.keys import AgentKeys
+from registry.agent.api.local import AgentServices
+from registry.agent.api.sessions import AgentSessions
+from registry.agent.api.snapshots import AgentSnapshots
+from registry.agent.facade import AgentFacade
+from registry.errors import Rejected
+from registry.plugin_api import Api, Consistency
+from registry.state.base import ReadOptions, WriteOrigin
+
+
+class AgentApi:
+    """Implements `registry.plugin_api.Api`."""
+
+    def __init__(self, actor: Actor) -> None:
+        self._actor = actor
+        self.kv = AgentKeys(actor)
+        self.catalog, self.health = AgentCatalog(actor), AgentHealth(actor)
+        self.agent = AgentServices(actor)
+        self.sessions = AgentSessions(actor)
+        self.snapshots = AgentSnapshots(actor)
+
+    def using(
+        self,
+        *,
+        datacenter: str | None = None,
+        consistency: Consistency | None = None,
+        reason: str | None = None,
+        token: str | None = None,
+    ) -> Api:
+        actor = self._actor
+        options, origin = actor.options, actor.origin
+        if datacenter is not None:
+            options = replace(options, datacenter=datacenter or actor.agent.datacenter)
+        if consistency is not None:
+            if consistency not in ("default", "stale", "consistent"):
+                raise Rejected(f"unknown consistency {consistency!r}")
+            options = replace(options, mode=consistency, max_stale_ms=None)
+        if reason is not None:
+            origin = replace(origin or WriteOrigin(), reason=reason)
+        token = actor.token if token is None else token
+        return AgentApi(dataclasses.replace(actor, options=options, origin=origin, token=token))
+
+    async def rights(self) -> Rights:
+        return await self._actor.rights()
+
+
+def api_of_plugin(agent: AgentFacade, plugin: str) -> Api:
+    """Return the `context.api` of a plugin. Call it on the agent's event loop."""
+    return AgentApi(
+        Actor(
+            agent=agent,
+            loop=asyncio.get_running_loop(),
+            budget=agent.plugin_calls,
+            caller=("plugins", plugin),
+            token=None,
+            declared=lambda: agent.plugins.declared_rights(plugin),
+            reaches=lambda subject, name: None,  # `block_endpoints` and audits are about clients
+            origin=WriteOrigin(identity=f"plugin:{plugin}"),
+            options=ReadOptions(datacenter=agent.datacenter),
+        )
+    )

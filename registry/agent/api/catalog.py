@@ -1,0 +1,130 @@
+"""`api.catalog` and `api.health`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Literal
+
+from registry.acl.filtering import Filtered
+from registry.agent.api.actor import Actor
+from registry.plugin_api import Read, Result
+from registry.state.catalog.commands import Deregister, Register
+from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceHealth
+from registry.state.catalog.queries import ListNodes, ListServices, NodeServices
+from registry.values.catalog import Check, InstanceHealth, Node, Service
+
+
+def _require_read(actor: Actor, resource: Literal["node", "service"], name: str = "") -> None:
+    """Require the right for one name, or without it for a list."""
+    actor.reaches(resource, name)
+    if name:
+        actor.require(resource, name, "read")
+    else:
+        actor.require_some(resource)
+
+
+@dataclass(frozen=True, slots=True)
+class AgentCatalog:
+    """Implements `registry.plugin_api.Catalog`."""
+
+    _actor: Actor
+
+    def nodes(self, *, node_meta: Mapping[str, str] | None = None) -> Read[Sequence[Node]]:
+        query = ListNodes(node_meta=dict(node_meta or {}))
+        return self._actor.read(query, partial(_require_read, self._actor, "node"), list)
+
+    def services(self) -> Read[Mapping[str, Sequence[str]]]:
+        validate = partial(_require_read, self._actor, "service")
+        return self._actor.read(ListServices(), validate, dict)
+
+    def node_services(self, node: str) -> Read[Sequence[Service]]:
+        return self._actor.read(
+            NodeServices(node=node),
+            partial(_require_read, self._actor, "node", node),
+            lambda found: [] if found is None else found.services,
+        )
+
+    async def register(
+        self,
+        node: Node,
+        service: Service | None = None,
+        checks: Sequence[Check] = (),
+        *,
+        skip_node_update: bool = False,
+    ) -> None:
+        actor = self._actor
+        actor.reaches("path", "/v1/catalog/register")
+        # A token needs this less often. But what a write replaces is only known to the leader.
+        actor.require("node", node.node, "write")
+        if service is not None:
+            actor.require("service", service.name, "write")
+        await actor.write(
+            Register(
+                node=node.node,
+                id=node.id,
+                address=node.address,
+                datacenter=node.datacenter or actor.options.datacenter,
+                tagged_addresses=node.tagged_addresses,
+                node_meta=node.meta,
+                locality=node.locality,
+                skip_node_update=skip_node_update,
+                service=service,
+                checks=tuple(checks),
+            )
+        )
+
+    async def deregister(self, node: str, *, service_id: str = "", check_id: str = "") -> None:
+        self._actor.reaches("path", "/v1/catalog/deregister")
+        self._actor.require("node", node, "write")
+        await self._actor.write(Deregister(node=node, service_id=service_id, check_id=check_id))
+
+
+@dataclass(frozen=True, slots=True)
+class AgentHealth:
+    """Implements `registry.plugin_api.Health`."""
+
+    _actor: Actor
+
+    def service(
+        self,
+        name: str,
+        *,
+        passing: bool = False,
+        tags: Sequence[str] = (),
+        node_meta: Mapping[str, str] | None = None,
+    ) -> Read[Sequence[InstanceHealth]]:
+        actor = self._actor
+        query = ServiceHealth(
+            name=name,
+            passing_only=passing,
+            tags=tuple(tags) or None,
+            node_meta={**(node_meta or {})},
+        )
+
+        def validate() -> None:
+            _require_read(actor, "service", name)
+            actor.require_some("node")
+
+        instances: Read[Sequence[InstanceHealth]] = actor.read(query, validate, list)
+
+        async def run(index: int, wait_s: float) -> Result[Sequence[InstanceHealth]]:
+            result = await instances.fetch(index=index, wait_s=wait_s)
+            if not result.value and result.filtered is not Filtered.NO:
+                # "No instances" would look like an outage of the service.
+                (await actor.rights()).validate("service", name, "read")
+            return result
+
+        return Read(run)
+
+    def node(self, name: str) -> Read[Sequence[Check]]:
+        validate = partial(_require_read, self._actor, "node", name)
+        return self._actor.read(NodeChecks(node=name), validate, list)
+
+    def checks(self, status: str = "any") -> Read[Sequence[Check]]:
+        def validate() -> None:
+            self._actor.reaches("path", f"/v1/health/state/{status}")
+            self._actor.require_some("node")
+
+        return self._actor.read(ChecksInState(state=status), validate, list)

@@ -1,0 +1,171 @@
+"""`api.kv`: keys, locks and transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from registry.agent.api.actor import Actor
+from registry.errors import Rejected, TooLarge, TransactionFailed
+from registry.plugin_api import Entry, KeyOperation, Read
+from registry.state import kv, locks, txn
+from registry.state.key_listings import KvKeys, KvList
+
+
+def _raw(key: str) -> bytes:
+    return key.encode("utf-8", "surrogateescape")
+
+
+def _text(key: bytes) -> str:
+    return key.decode("utf-8", "surrogateescape")
+
+
+@dataclass(frozen=True, slots=True)
+class AgentKeys:
+    """Implements `registry.plugin_api.Keys`."""
+
+    _actor: Actor
+
+    def get(self, key: str) -> Read[Entry | None]:
+        return self._actor.read(
+            kv.KvGet(key=_raw(key), reveals=self._reveals(key)),
+            partial(self._require, key, "read"),
+            lambda found: None if found is None else self._entry(key, found),
+        )
+
+    def list(self, prefix: str) -> Read[Sequence[Entry]]:
+        query = KvList(prefix=_raw(prefix), reveals=self._reveals(prefix))
+        return self._actor.read(query, partial(self._require_some, prefix), self._entries)
+
+    def keys(self, prefix: str, *, separator: str = "") -> Read[Sequence[str]]:
+        def readable(names: Iterable[bytes]) -> Sequence[str]:
+            declared = self._actor.declared()
+            return [
+                _text(name)
+                for name in names
+                if declared.allows("key", name, "read")
+                or (query.separator and name.endswith(query.separator, len(query.prefix))
+                    and not declared.hides_all("key", name))
+            ]  # fmt: skip
+
+        query = KvKeys(prefix=_raw(prefix), separator=_raw(separator))
+        return self._actor.read(query, partial(self._require_some, prefix), readable)
+
+    async def put(
+        self,
+        key: str,
+        value: bytes,
+        *,
+        flags: int = 0,
+        cas: int | None = None,
+        secret: bool = False,
+    ) -> bool:
+        self._require(key, "write")
+        stored = self._value(key, value, secret)
+        return bool(
+            await self._actor.write(
+                kv.KvSet(key=_raw(key), value=stored, flags=flags)
+                if cas is None
+                else kv.KvCas(key=_raw(key), value=stored, flags=flags, index=cas)
+            )
+        )
+
+    async def delete(self, key: str, *, cas: int | None = None) -> bool:
+        self._require(key, "write")
+        raw = _raw(key)
+        command = kv.KvDelete(key=raw) if cas is None else kv.KvDeleteCas(key=raw, index=cas)
+        return bool(await self._actor.write(command))
+
+    async def delete_tree(self, prefix: str) -> None:
+        self._require_tree(prefix)
+        await self._actor.write(kv.KvDeleteTree(prefix=_raw(prefix)))
+
+    async def acquire(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
+        self._require(key, "write")
+        stored = self._value(key, value)
+        command = locks.KvLock(key=_raw(key), value=stored, flags=flags, session=session)
+        return bool(await self._actor.write(command))
+
+    async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
+        self._require(key, "write")
+        stored = self._value(key, value)
+        command = locks.KvUnlock(key=_raw(key), value=stored, flags=flags, session=session)
+        return bool(await self._actor.write(command))
+
+    async def transaction(self, operations: Sequence[KeyOperation]) -> Sequence[Entry]:
+        if len(operations) > txn.OPERATIONS_MAX:
+            raise TooLarge(f"{txn.TOO_MANY} ({len(operations)} > {txn.OPERATIONS_MAX})")
+        limits = self._actor.agent.config.limits
+        limit = max(limits.txn_max_req_len, limits.kv_max_value_size)
+        if (size := sum(len(each.value) for each in operations)) > limit:
+            raise TooLarge(f"the values of the transaction are too large ({size} > {limit} bytes)")
+        given = tuple(map(self._operation, operations))
+        outcome: txn.TxnOutcome
+        if any(map(txn.is_write, given)):
+            outcome = await self._actor.write(txn.Txn(operations=given))
+        else:
+            query = txn.TxnRead(operations=given, reveals=self._reveals(""))
+            outcome = (await self._actor.fetch(query)).value
+        if outcome.errors:
+            raise TransactionFailed({each.op_index: each.what for each in outcome.errors})
+        return self._entries((each.key, each.entry) for each in outcome.results)
+
+    def _operation(self, given: KeyOperation) -> txn.KvOperation:
+        if given.verb == "get-tree":
+            self._require_some(given.key)
+        elif given.verb == "delete-tree":
+            self._require_tree(given.key)
+        else:
+            is_read = given.verb in ("get", "check-index", "check-session")
+            self._require(given.key, "read" if is_read else "write")
+        return txn.KvOperation(
+            verb=given.verb,
+            key=_raw(given.key),
+            value=self._value(given.key, given.value, given.secret),
+            flags=given.flags,
+            index=given.index,
+            session=given.session,
+        )
+
+    def _require(self, key: str, access: str) -> None:
+        if not key:
+            raise Rejected("Missing key name")
+        self._actor.reaches("key", key)
+        self._actor.require("key", key, access)
+
+    def _require_some(self, prefix: str) -> None:
+        self._actor.reaches("prefix", prefix)
+        self._actor.require_some("key", prefix)
+
+    def _require_tree(self, prefix: str) -> None:
+        self._actor.reaches("prefix", prefix)
+        self._actor.require("key", prefix, "write-tree")
+
+    def _value(self, key: str, value: bytes, secret: bool = False) -> kv.KvValue:
+        size, limit = len(value), self._actor.agent.config.limits.kv_max_value_size
+        if size > limit:
+            raise TooLarge(f"the value for key {key!r} is too large ({size} > {limit} bytes)")
+        return kv.SecretValue(plain=value) if secret else value
+
+    def _reveals(self, prefix: str) -> bool:
+        """Whether the servers need to decrypt secrets for a read of this key or prefix."""
+        return not self._actor.declared().hides_all("secret", _raw(prefix))
+
+    def _entries(self, pairs: Iterable[kv.KvPair]) -> Sequence[Entry]:
+        allows = self._actor.declared().allows
+        return [self._entry(_text(key), each) for key, each in pairs if allows("key", key, "read")]
+
+    def _entry(self, key: str, stored: kv.KvEntry) -> Entry:
+        is_secret = isinstance(stored.value, kv.SecretValue)
+        is_hidden = is_secret and not self._actor.declared().allows("key", key, "read-secret")
+        return Entry(
+            key=key,
+            value=b"" if is_hidden else kv.plain_value(stored.value),
+            flags=stored.flags,
+            is_secret=is_secret,
+            session=stored.session,
+            lock_index=stored.lock_index,
+            create_index=stored.create_index,
+            modify_index=stored.modify_index,
+        )

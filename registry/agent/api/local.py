@@ -1,0 +1,101 @@
+"""`api.agent`: the services and TTL checks of this agent."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from registry.agent.access.local_rights import LocalRights
+from registry.agent.api.actor import Actor
+from registry.agent.local.anti_entropy import catalog_service
+from registry.config.definition_bodies import transformed
+from registry.config.definition_reader import read_service
+from registry.config.definition_rules import STATUSES, validate_service
+from registry.errors import ConfigError, Rejected
+from registry.values.catalog import Service
+
+
+@dataclass(frozen=True, slots=True)
+class AgentServices:
+    """Implements `registry.plugin_api.LocalServices`."""
+
+    _actor: Actor
+
+    async def services(self) -> Sequence[Service]:
+        actor = self._actor
+        actor.reaches("path", "/v1/agent/services")
+        actor.require_some("service")
+
+        async def find() -> list[Service]:
+            return list(map(catalog_service, actor.agent.local.services.values()))
+
+        rights, found = await actor.rights(), await actor.run(find)
+        # Copies, because the records share their dictionaries with the agent.
+        return [
+            copy.deepcopy(each) for each in found if rights.allows("service", each.name, "read")
+        ]
+
+    async def register(self, definition: Mapping[str, Any]) -> None:
+        actor, agent = self._actor, self._actor.agent
+        actor.reaches("path", "/v1/agent/service/register")
+        body, rights = copy.deepcopy(dict(definition)), await self._rights()
+
+        async def add() -> None:
+            check_types = agent.plugins.check_types()
+            try:
+                service = read_service(body, source="http", check_types=check_types)
+                validate_service(service)
+            except ConfigError as error:
+                raise Rejected(f"invalid service definition: {error}") from error
+            transforms = agent.plugins.service_transforms()
+            service = await transformed(transforms, service, "http", check_types)
+            checks = tuple(replace(check, token="") for check in service.checks)
+            service = replace(service, token=self._sync_token(), checks=checks)
+            authorize = partial(rights.validate_new_service, service)
+            await agent.local.add_service(
+                service, replace_checks=True, is_stored=False, authorize=authorize
+            )
+            await agent.sync_local()
+
+        await actor.run(add)
+
+    async def deregister(self, service_id: str) -> bool:
+        actor, agent = self._actor, self._actor.agent
+        actor.reaches("path", f"/v1/agent/service/deregister/{service_id}")
+        authorize = partial((await self._rights()).validate_service, service_id, "write")
+
+        async def remove() -> bool:
+            if agent.local.service(service_id) is None:
+                return False
+            is_removed = await agent.local.remove_service(service_id, self._sync_token(), authorize)
+            await agent.sync_local()
+            return is_removed
+
+        return await actor.run(remove)
+
+    async def update_ttl(self, check_id: str, status: str, output: str = "") -> None:
+        actor, agent = self._actor, self._actor.agent
+        actor.reaches("path", f"/v1/agent/check/update/{check_id}")
+        if status not in STATUSES:
+            raise Rejected(f"Invalid check status: {status!r}")
+        rights = await self._rights()
+
+        async def update() -> None:
+            rights.validate_check_change(check_id)
+            agent.local.update_ttl(check_id, status, str(output))
+            await agent.sync_local()
+
+        await actor.run(update)
+
+    async def _rights(self) -> LocalRights:
+        return LocalRights(self._actor.agent.local, await self._actor.rights())
+
+    def _sync_token(self) -> str:
+        """The token that writes a record to the catalog. "" would stand for the agent's own."""
+        is_checked = self._actor.agent.config.acl.enabled
+        return (self._actor.current_token() or "anonymous") if is_checked else ""

@@ -1,0 +1,87 @@
+"""`api.sessions`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from registry.agent.api.actor import Actor
+from registry.errors import Rejected
+from registry.plugin_api import Read
+from registry.state.sessions import (
+    SessionCreate,
+    SessionDestroy,
+    SessionInfo,
+    SessionList,
+    SessionRenew,
+)
+from registry.values.durations import SECOND, format_duration
+from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, Session
+
+
+@dataclass(frozen=True, slots=True)
+class AgentSessions:
+    """Implements `registry.plugin_api.Sessions`."""
+
+    _actor: Actor
+
+    async def create(
+        self,
+        name: str = "",
+        *,
+        ttl_s: float = 0,
+        lock_delay_s: float = 15,
+        behavior: str = RELEASE,
+        checks: Sequence[str] = ("serfHealth",),
+    ) -> Session:
+        agent = self._actor.agent
+        self._actor.reaches("path", "/v1/session/create")
+        self._actor.require("session", agent.node_name, "write")
+        ttl_ns, least_ns = round(ttl_s * SECOND), agent.config.session_ttl_min_ns
+        if ttl_ns and not least_ns <= ttl_ns <= TTL_NS_MAX:
+            raise Rejected(f"ttl_s must be from {least_ns / SECOND:g} to {TTL_NS_MAX / SECOND:g}")
+        if behavior not in (RELEASE, DELETE):
+            raise Rejected(f"behavior must be {RELEASE!r} or {DELETE!r}")
+        command = SessionCreate(
+            name=name,
+            node=agent.node_name,
+            lock_delay_ns=round(lock_delay_s * SECOND),
+            behavior=behavior,
+            ttl=format_duration(ttl_ns) if ttl_ns else "",
+            ttl_ns=ttl_ns,
+            node_checks=tuple(checks),
+        )
+        session: Session = await self._actor.write(command)
+        return session
+
+    async def renew(self, session_id: str) -> Session | None:
+        await self._require_write("renew", session_id)
+        session: Session | None = await self._actor.write(SessionRenew(id=session_id))
+        return session
+
+    async def destroy(self, session_id: str) -> None:
+        await self._require_write("destroy", session_id)
+        await self._actor.write(SessionDestroy(id=session_id))
+
+    def get(self, session_id: str) -> Read[Session | None]:
+        return self._actor.read(
+            SessionInfo(id=session_id),
+            partial(self._require_read, f"info/{session_id}"),
+            lambda found: found[0] if found else None,
+        )
+
+    def list(self) -> Read[Sequence[Session]]:
+        return self._actor.read(SessionList(), partial(self._require_read, "list"), list)
+
+    def _require_read(self, path: str) -> None:
+        self._actor.reaches("path", f"/v1/session/{path}")
+        self._actor.require_some("session")
+
+    async def _require_write(self, verb: str, session_id: str) -> None:
+        actor = self._actor
+        actor.reaches("path", f"/v1/session/{verb}/{session_id}")
+        if not actor.declared().allows_all("session", "write"):
+            actor.require_some("session")
+            for session in (await actor.fetch(SessionInfo(id=session_id))).value:
+                actor.require("session", session.node, "write")

@@ -1,0 +1,350 @@
+"""The in-process API for plugins: `context.api`, and `request.state.api` in a route.
+
+    entry = await api.kv.get("app/port")
+    await api.kv.put("app/port", b"8080")
+    async for instances in api.health.service("web", passing=True).watch():
+        ...
+
+It works on servers and client agents, from any event loop, and opens no connection to the agent.
+Cancelling a call ends it; a cancelled write may still take effect.
+
+**Rights.** `context.api` allows what the plugin has declared in `registry_permissions`, also while
+access control is off. On a server that is enough. On a client agent, and in other datacenters, the
+servers also require the rights of the agent's token for plugins. `request.state.api` has the rights
+of the route's client instead. Lists leave out what may not be read.
+
+**Errors** are those of `registry.errors`: `PermissionDenied`, `Rejected` for invalid arguments and
+refused writes, and `Unavailable` if a retry may succeed. After `OutcomeUnknown`, a write may have
+taken effect. A route that does not catch them answers as the HTTP API would.
+
+**Limits.** 256 calls of a plugin run at once; further ones wait up to 5 seconds and then raise
+`Overloaded`. Blocking reads do not count. All plugins together can have 16,384 of those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Generic, Literal, Protocol, TypeVar
+
+import msgspec
+
+from registry.acl.filtering import Filtered
+from registry.acl.rights import Rights
+from registry.acl.rules import NAMED, UNNAMED, AclRule
+from registry.errors import Unavailable
+from registry.values.catalog import Check, InstanceHealth, Node, Service
+from registry.values.retries import retry_pause_s
+from registry.values.session import Session
+
+T = TypeVar("T")
+
+Consistency = Literal["default", "stale", "consistent"]
+Status = Literal["passing", "warning", "critical"]
+
+#: How long a blocking read waits by default.
+WAIT_S = 300.0
+
+
+class Rule(msgspec.Struct, frozen=True):
+    """A right that a plugin declares, like a rule of a policy. The most specific rule decides.
+
+    `Rule("service", "write", name="web")` is for one name, `Rule("key", "read", prefix="app/")` for
+    all names with a prefix, and `Rule("node", "read")` for all names. "write" includes "read". The
+    value of a secret needs "read" on both "key" and "secret". Snapshots need "write" on "acl".
+    """
+
+    resource: Literal["key", "secret", "service", "node", "session", "acl"]
+    access: Literal["read", "write", "deny"]
+    name: str | None = None
+    prefix: str = ""
+
+    def __post_init__(self) -> None:
+        if self.name is not None and self.prefix:
+            raise ValueError("a rule has a name or a prefix, not both")
+        if self.resource in UNNAMED and (self.name or self.prefix):
+            raise ValueError(f"a rule for {self.resource} has neither a name nor a prefix")
+        if (self.resource, self.access) == ("secret", "write"):
+            raise ValueError('a secret is written with the rule for its "key"')
+
+    def as_acl_rule(self, policy: str) -> AclRule:
+        is_prefix = self.name is None and self.resource in (*NAMED, "secret")
+        return AclRule(self.resource, self.name or self.prefix, is_prefix, self.access, policy)
+
+
+class Result(msgspec.Struct, Generic[T], frozen=True):
+    """The value of a read, with what the HTTP API sends as headers."""
+
+    value: T
+    index: int  # at least 1; any later change of the value has a higher one
+    known_leader: bool = True
+    last_contact_ms: int = 0
+    filtered: Filtered = Filtered.NO  # whether the rights of a token have removed anything
+
+
+class Read(Generic[T]):
+    """A read that has not run yet. Await it for its value, or `fetch` or `watch` it."""
+
+    def __init__(self, run: Callable[[int, float], Awaitable[Result[T]]]) -> None:
+        self._run = run
+
+    def __await__(self) -> Generator[Any, None, T]:
+        result = yield from self.fetch().__await__()
+        return result.value
+
+    async def fetch(self, *, index: int = 0, wait_s: float = WAIT_S) -> Result[T]:
+        """Return the value with its index. With `index`, wait up to `wait_s` for a higher one."""
+        return await self._run(index, wait_s)
+
+    async def watch(self) -> AsyncGenerator[T, None]:
+        """Yield the value now, and again whenever it differs. Quick changes may be merged.
+
+        It retries while the servers are unavailable, and raises all other errors.
+        """
+        last: Result[T] | None = None
+        failures = 0
+        while True:
+            try:
+                # After an outage the state may be another one, whose indexes are lower.
+                result = await self.fetch(index=last.index if last and not failures else 0)
+            except Unavailable:
+                failures += 1
+                await asyncio.sleep(retry_pause_s(failures, is_outage=True))
+                continue
+            is_new = last is None or result.value != last.value
+            last, failures = result, 0
+            if is_new:
+                yield result.value
+
+
+class Entry(msgspec.Struct, frozen=True, kw_only=True):
+    """A key with its value. Bytes of a key that are not UTF-8 are surrogates, as in file names."""
+
+    key: str
+    value: bytes = b""  # empty for a secret that may not be read; other secrets are never empty
+    flags: int = 0
+    is_secret: bool = False
+    session: str = ""  # the holder of the lock
+    lock_index: int = 0
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class KeyOperation(msgspec.Struct, frozen=True):
+    """One operation of a transaction, with the verbs of `/v1/txn`.
+
+    `index` is the modify index that "cas", "delete-cas" and "check-index" expect.
+    """
+
+    verb: Literal[
+        "set", "cas", "lock", "unlock", "get", "get-tree", "delete", "delete-cas", "delete-tree",
+        "check-index", "check-session", "check-not-exists",
+    ]  # fmt: skip
+    key: str
+    value: bytes = b""
+    flags: int = 0
+    index: int = 0
+    session: str = ""
+    secret: bool = False
+
+
+class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A verified snapshot: the log position of its state, and its uncompressed size."""
+
+    index: int
+    term: int
+    state_bytes: int
+
+
+class Keys(Protocol):
+    """The key-value store."""
+
+    def get(self, key: str) -> Read[Entry | None]: ...
+    def list(self, prefix: str) -> Read[Sequence[Entry]]:
+        """The entries with this prefix, in the order of their keys."""
+        ...
+
+    def keys(self, prefix: str, *, separator: str = "") -> Read[Sequence[str]]:
+        """The keys with this prefix, each cut after the first `separator` that follows it."""
+        ...
+
+    async def put(
+        self,
+        key: str,
+        value: bytes,
+        *,
+        flags: int = 0,
+        cas: int | None = None,
+        secret: bool = False,
+    ) -> bool:
+        """Write a value. Returns False if `cas` is not the key's modify index (0: no such key)."""
+        ...
+
+    async def delete(self, key: str, *, cas: int | None = None) -> bool:
+        """Delete a key if it exists. Returns False if `cas` is not its modify index."""
+        ...
+
+    async def delete_tree(self, prefix: str) -> None: ...
+    async def acquire(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
+        """Lock a key and write its value. Returns whether the session now holds the lock."""
+        ...
+
+    async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
+        """Unlock a key and write its value. Returns whether the session held the lock."""
+        ...
+
+    async def transaction(self, operations: Sequence[KeyOperation]) -> Sequence[Entry]:
+        """Run up to 128 operations, or none: then it raises `TransactionFailed`.
+
+        Returns the entries that were read or written; only those that were read have their value.
+        """
+        ...
+
+
+class Catalog(Protocol):
+    """The nodes and services of the datacenter. `Health.service` lists the instances of a service.
+
+    Writes need "write" on the node, and on the service that they register. An agent removes from
+    its own node what it does not know, so use `LocalServices` there.
+    """
+
+    def nodes(self, *, node_meta: Mapping[str, str] | None = None) -> Read[Sequence[Node]]: ...
+    def services(self) -> Read[Mapping[str, Sequence[str]]]:
+        """The names of the services, each with the tags of its instances."""
+        ...
+
+    def node_services(self, node: str) -> Read[Sequence[Service]]:
+        """The instances on a node; empty if there is no such node."""
+        ...
+
+    async def register(
+        self,
+        node: Node,
+        service: Service | None = None,
+        checks: Sequence[Check] = (),
+        *,
+        skip_node_update: bool = False,
+    ) -> None:
+        """Add or replace these records, all or none. `skip_node_update` keeps an existing node."""
+        ...
+
+    async def deregister(self, node: str, *, service_id: str = "", check_id: str = "") -> None:
+        """Remove the service if given, else the check if given, else the node."""
+        ...
+
+
+class Health(Protocol):
+    """Instances and checks. Each needs "read" on its node and on its service."""
+
+    def service(
+        self,
+        name: str,
+        *,
+        passing: bool = False,
+        tags: Sequence[str] = (),
+        node_meta: Mapping[str, str] | None = None,
+    ) -> Read[Sequence[InstanceHealth]]:
+        """The instances that have all `tags`. Raises `PermissionDenied` for a hidden service."""
+        ...
+
+    def node(self, name: str) -> Read[Sequence[Check]]:
+        """The checks of a node and of its services."""
+        ...
+
+    def checks(self, status: Status | Literal["any"] = "any") -> Read[Sequence[Check]]: ...
+
+
+class LocalServices(Protocol):
+    """The services of this agent, which runs their checks and writes them to the catalog."""
+
+    async def services(self) -> Sequence[Service]: ...
+    async def register(self, definition: Mapping[str, Any]) -> None:
+        """Add or replace a service with its checks, until it is deregistered or the agent stops.
+
+        `definition` is the body of `/v1/agent/service/register`, such as
+        `{"Name": "web", "Port": 80, "Check": {"CheckID": "web-alive", "TTL": "30s"}}`.
+        """
+        ...
+
+    async def deregister(self, service_id: str) -> bool:
+        """Remove a service and its checks. Returns False if there is none."""
+        ...
+
+    async def update_ttl(self, check_id: str, status: Status, output: str = "") -> None:
+        """Report the status of a TTL check."""
+        ...
+
+
+class Sessions(Protocol):
+    """Sessions, which hold locks. They need the right "session" for the name of their node."""
+
+    async def create(
+        self,
+        name: str = "",
+        *,
+        ttl_s: float = 0,
+        lock_delay_s: float = 15,
+        behavior: Literal["release", "delete"] = "release",
+        checks: Sequence[str] = ("serfHealth",),
+    ) -> Session:
+        """Create a session on this node. It ends with one of `checks`, or if `ttl_s` is set and
+        passes without a renewal."""
+        ...
+
+    async def renew(self, session_id: str) -> Session | None:
+        """Restart the TTL. Returns None if the session has ended."""
+        ...
+
+    async def destroy(self, session_id: str) -> None: ...
+    def get(self, session_id: str) -> Read[Session | None]: ...
+    def list(self) -> Read[Sequence[Session]]: ...
+
+
+class Snapshots(Protocol):
+    """Snapshots of the replicated state, as `registry snapshot` saves and restores them."""
+
+    def save(self) -> AsyncGenerator[bytes, None]:
+        """Yield a new snapshot file in parts. Use `contextlib.aclosing` to stop early."""
+        ...
+
+    async def verify(self, path: Path) -> SnapshotInfo:
+        """Check a file's checksums and decode every row, as a restore does. Changes nothing.
+
+        Raises `Corrupt` if this version cannot restore the file, and `OSError`.
+        """
+        ...
+
+
+class Api(Protocol):
+    """The agent's API for one plugin, or for the client of one request."""
+
+    @property
+    def kv(self) -> Keys: ...
+    @property
+    def catalog(self) -> Catalog: ...
+    @property
+    def health(self) -> Health: ...
+    @property
+    def agent(self) -> LocalServices: ...
+    @property
+    def sessions(self) -> Sessions: ...
+    @property
+    def snapshots(self) -> Snapshots: ...
+    def using(
+        self,
+        *,
+        datacenter: str | None = None,
+        consistency: Consistency | None = None,
+        reason: str | None = None,
+        token: str | None = None,
+    ) -> Api:
+        """Return a copy with other options. Change sinks and validators see the `reason` of writes.
+
+        With `token`, the copy has no more rights than that token.
+        """
+        ...
+
+    async def rights(self) -> Rights:
+        """Return the rights in force in the agent's datacenter, to filter data of your own."""
+        ...

@@ -1,0 +1,99 @@
+"""Whose word counts for `context.api`: that of a server, but never that of a client agent."""
+
+from __future__ import annotations
+
+import uuid
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.errors import PermissionDenied
+from registry.plugin_api import Api, Rule
+from registry.testing.in_process import agent_in_process
+from registry.testing.ports import free_ports
+from registry.testing.process import PORT_NAMES
+from support.acting_plugin import EVERYTHING, ActingPlugin
+from support.closed_agent import ROOT, ClosedAgent
+
+pytestmark = pytest.mark.slow
+
+
+class Agents:
+    """Agents in this process that deny by default, each with a plugin."""
+
+    def __init__(self, stack: AsyncExitStack, root: Path) -> None:
+        self._stack, self._root = stack, root
+        self._seeds: list[str] = []
+
+    async def start(
+        self, name: str, plugin: ActingPlugin, *arguments: str, http: bool = True, **tokens: str
+    ) -> tuple[ClosedAgent, Api]:
+        ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))
+        config: dict[str, Any] = {
+            "node_name": name,
+            "ports": ports if http else ports | {"http": -1},
+            "retry_join": self._seeds[:1],
+            "performance": {"raft_multiplier": 3},
+            "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+        }
+        self._seeds.append(f"127.0.0.1:{ports['serf_lan']}")
+        starting = agent_in_process(
+            {"mine": plugin}, config=config, arguments=arguments, data_dir=self._root / name
+        )
+        return ClosedAgent(await self._stack.enter_async_context(starting)), await plugin.api()
+
+    async def leader(self) -> tuple[ClosedAgent, Api]:
+        plugin = ActingPlugin(*EVERYTHING)
+        agent, api = await self.start("s1", plugin, "-server", "-bootstrap", master=ROOT)
+        await agent.until("/v1/catalog/nodes")
+        return agent, api
+
+
+async def test_a_follower_needs_no_token_and_its_own_cannot_be_forged(tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        agents = Agents(stack, tmp_path)
+        leader, at_leader = await agents.leader()
+        follower, api = await agents.start("s2", ActingPlugin(*EVERYTHING), "-server")
+        changes = api.kv.get("a").watch()
+        assert await anext(changes) is None  # it waits until the server has joined
+        assert await at_leader.kv.put("a", b"1")
+        assert [await anext(changes)] == await api.using(consistency="consistent").kv.list("")
+        assert await api.kv.put("b", b"2")
+        path = tmp_path / "backup.snap"
+        path.write_bytes(b"".join([part async for part in api.snapshots.save()]))
+        assert (await api.snapshots.verify(path)).index > 0
+
+        peers = (await leader.root("GET /v1/operator/raft/configuration"))["Servers"]
+        for server_id in (*(each["ID"] for each in peers), "unknown", ""):
+            for agent in (leader, follower):
+                for request in ("GET /v1/kv/a", "PUT /v1/kv/a", "GET /v1/snapshot"):
+                    assert await agent.status(f"server:{server_id}:{'0' * 64}", request) == 403
+        assert await api.kv.put("b", b"3")
+
+
+async def test_a_client_agent_has_the_declared_rights_that_its_token_has(tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        agents = Agents(stack, tmp_path)
+        leader, at_leader = await agents.leader()
+        token = str(uuid.uuid4())
+        await leader.grant("key:both:write", "key:granted:write", secret=token)
+        rules = Rule("key", "write", "both"), Rule("key", "write", "declared"), Rule("acl", "write")
+        # The setting is `acl.tokens.plugins`.
+        _, api = await agents.start(
+            "c1", ActingPlugin(*rules), http=False, agent=ROOT, plugins=token
+        )
+        changes = api.kv.list("").watch()
+        assert await anext(changes) == []
+        for key in ("declared", "granted"):
+            await at_leader.kv.put(key, b"")
+            with pytest.raises(PermissionDenied):
+                await api.kv.put(key, b"")
+        with pytest.raises(PermissionDenied):
+            await anext(api.snapshots.save())
+        assert await api.kv.put("both", b"")
+        assert [each.key for each in await anext(changes)] == ["both"]
+        rights = await api.rights()
+        allowed = [rights.allows("key", key, "write") for key in ("both", "declared", "granted")]
+        assert allowed == [True, False, False]

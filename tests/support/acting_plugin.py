@@ -1,0 +1,44 @@
+"""A plugin that declares the given rights, and lends its API to the test."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from registry.hooks import PluginContext, hookimpl
+from registry.plugin_api import Api, Rule
+
+T = TypeVar("T")
+
+EVERYTHING = (
+    Rule("key", "write"),
+    Rule("service", "write"),
+    Rule("node", "write"),
+    Rule("session", "write"),
+    Rule("acl", "write"),
+)
+
+
+class ActingPlugin:
+    def __init__(self, *rules: Rule) -> None:
+        self._rules = rules
+        self._started: Future[tuple[Api, asyncio.AbstractEventLoop]] = Future()
+
+    @hookimpl
+    def registry_permissions(self) -> tuple[Rule, ...]:
+        return self._rules
+
+    @hookimpl
+    async def registry_start(self, context: PluginContext) -> None:
+        self._started.set_result((context.api, asyncio.get_running_loop()))
+
+    async def api(self) -> Api:
+        """Return `context.api` as soon as the plugin has started."""
+        return (await asyncio.wrap_future(self._started))[0]
+
+    def run(self, work: Callable[[Api], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
+        """Run `work` on the event loop of the plugin, which must have started."""
+        api, loop = self._started.result(0)
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(api), loop))
