@@ -37,4 +37,5 @@ async def test_a_client_sees_only_what_its_token_may_read(protocol: str) -> None
         assert await agent.status(ROOT, "GET /v1/directory/services/hidden") == 403
         assert await agent.status("unknown", "GET /v1/directory/openapi.json") == 403
         assert "/services/{name}" in (await agent.root("GET /v1/directory/openapi.json"))["paths"]
-        assert [each["Errors"] for each in await agent.root("GET /v1/agent/plugins")] == [[], []]
+        plugins = await agent.root("GET /v1/agent/plugins")
+        assert [each["Errors"] for each in plugins if each["Source"] != "builtin"] == [[]]

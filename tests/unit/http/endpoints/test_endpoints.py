@@ -240,8 +240,10 @@ async def test_reload_and_leave_do_what_the_agent_does(serve: Any) -> None:
 async def test_plugins_are_listed(serve: Any) -> None:
     plugins = Plugins.load(builtins=builtins.load())
     async with session_of(await serve(plugins=plugins)) as session:
-        (reported,) = (await session.get("/v1/agent/plugins")).json()
-    assert (reported["Name"], reported["Source"]) == ("builtin", "builtin")
+        reported = (await session.get("/v1/agent/plugins")).json()
+    assert [(each["Name"], each["Source"]) for each in reported] == [
+        (name, "builtin") for name in ("builtin", *builtins.FEATURES)
+    ]
 
 
 async def test_host_facts(client: httpx.AsyncClient) -> None:
