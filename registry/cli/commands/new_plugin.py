@@ -17,8 +17,8 @@ TEMPLATES = Path(__file__).parents[1] / "plugin_template"
 
 _NAME = re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)*")
 
-#: Names of the registry's own plugins and storage engines.
-TAKEN = ("builtin", "memory", "rocksdict")
+#: Names of the registry's own storage engines.
+TAKEN = ("memory", "rocksdict")
 
 
 class PluginPart(NamedTuple):
@@ -89,12 +89,14 @@ def new(call: Invocation) -> None:
 
 
 def _validate(name: str, parts: Iterable[str]) -> None:
+    from registry.app.plugins import builtin_names  # late: it imports the agent
+
     if not _NAME.fullmatch(name):
         raise CommandError(
             f"Error! {name!r} cannot be the name of a package: lower-case letters, digits and "
             "single dashes, as in dns-check"
         )
-    if name in TAKEN or name in {command.split()[0] for command in COMMANDS}:
+    if name in {*TAKEN, *builtin_names(), *(command.split()[0] for command in COMMANDS)}:
         raise CommandError(f"Error! {name!r} is used by the registry itself; choose another name")
     for part in parts:
         if part not in PARTS:

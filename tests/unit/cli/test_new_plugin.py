@@ -67,9 +67,10 @@ def test_an_existing_directory_is_not_changed(cli: RunCommand, tmp_path: Path) -
         (("Room",), "Error! 'Room' cannot be the name of a package: lower-case letters, digits"),
         (("../x",), "Error! '../x' cannot be the name of a package"),
         (("kv",), "Error! 'kv' is used by the registry itself; choose another name"),
+        (("dns",), "Error! 'dns' is used by the registry itself"),
         (("-with=check,root", "x"), "Error! There is no part 'root'; known are check, route"),
     ],
-    ids=["none", "two", "capital", "path", "taken", "part"],
+    ids=["none", "two", "capital", "path", "taken", "feature", "part"],
 )
 def test_invalid_arguments_are_refused(
     cli: RunCommand, tmp_path: Path, words: tuple[str, ...], reason: str
