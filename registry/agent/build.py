@@ -3,7 +3,7 @@
     role: a server (store, consensus) or a client           replicated state
     gossip pools                                            members of the cluster
     local services, checks ─ anti-entropy                   state of this node
-    facade ─ HTTP and DNS servers, watches                  front ends
+    facade ─ HTTP server, features, watches                 front ends
     watching configuration files ─ reload                   changes without a restart
 
 First come the `Resources`, then the role (`build_role`), then all other `AgentParts`.

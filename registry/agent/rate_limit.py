@@ -108,7 +108,7 @@ class RequestLimits:
 
 @dataclass(frozen=True, slots=True)
 class LimitedBackend:
-    """Counts and limits the HTTP and DNS requests of a server, which need no RPC.
+    """Counts and limits the requests of a server's own front ends, which need no RPC.
 
     `admit` receives each request with its consistency mode, and may raise. The methods return the
     coroutine of the backend: a second coroutine would slow down each request.
