@@ -34,7 +34,7 @@ from collections.abc import (
     Sequence,
 )
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, get_origin
 
 import msgspec
 import pluggy
@@ -726,27 +726,39 @@ class CliCommand(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FrontEndServer(Protocol):
-    """Serves clients in some protocol. `start` may raise `registry.errors.ConfigError`."""
+    """Serves clients in some protocol."""
 
-    async def start(self) -> None: ...
+    async def start(self) -> None:
+        """Open the ports. May raise `registry.errors.ConfigError`."""
+        ...
+
     async def run(self) -> None:
-        """Do the work of the front end until cancelled."""
+        """Do the work of the front end until cancelled. May return if there is none."""
         ...
 
     async def drain(self) -> None:
         """Finish current requests while new clients are still served; must return soon."""
         ...
 
-    async def stop(self) -> None: ...
+    async def stop(self) -> None:
+        """Close ports and connections. Also called if `start` has failed."""
+        ...
+
     def configure(self, agent: Any) -> None:
-        """Apply the configuration after a reload."""
+        """Apply the configuration after a reload. It receives the same object as `create`."""
         ...
 
 
 class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
     """A server that starts and stops with the agent, like the one for DNS.
 
-    A built-in feature's `create` receives the `AgentFacade`.
+    A plugin's `create` receives its `PluginContext`. The server starts after `registry_start`. It
+    is drained and stopped, in 5 seconds each, before `registry_stop` or when a reload removes the
+    plugin's settings. `configure` is called when these change. If `create`, `start` or `run`
+    raises, the server is stopped, and a new one is created like a supervised task. The agent checks
+    no rights of its clients: use `PluginContext.rights`.
+
+    A built-in feature's `create` receives the `AgentFacade`, and its failure ends the agent.
     """
 
     name: str
@@ -756,23 +768,52 @@ class FrontEnd(msgspec.Struct, frozen=True, kw_only=True):
 class LeaderTask(msgspec.Struct, frozen=True, kw_only=True):
     """Work that starts each time a server becomes the leader, and is cancelled when that ends.
 
-    A built-in feature's `run` receives the server's `ReplicatedState`.
+    A plugin's `run(context, term)` receives its `PluginContext` and the term of this leadership. It
+    is a supervised task: it is restarted if it raises. If it returns, it runs again in the next
+    term. A reload that removes the plugin's settings cancels it.
+
+    A deposed leader may work on for a moment while the next one begins. Each leadership has a
+    higher term than all before it, so use the term as a fencing token: store it with the result, by
+    compare-and-swap, and give up if a higher one is there. A snapshot that is restored from another
+    cluster may bring higher terms with it.
+
+    A built-in feature's `run` receives only the server's `ReplicatedState`.
     """
 
     name: str
-    run: Callable[[Any], Coroutine[Any, Any, None]]
+    run: Callable[..., Coroutine[Any, Any, None]]
 
 
 class CallHandler(msgspec.Struct, frozen=True, kw_only=True):
-    """Answers calls that agents send to a server.
+    """Answers calls that agents send to the leader, or with `where="server"` to any server.
 
-    A built-in feature's `request` is a subclass of `Call`, and its `answer` receives the server's
-    `ReplicatedState` and the call, after the caller's token was checked.
+    A plugin sends them with `PluginContext.call`. `request` and `response` are types that msgspec
+    can decode, and each message may have 256 KiB. `answer(context, request, node)` receives the
+    `PluginContext` on the server, the request, and the name of the calling node. It returns the
+    response within 10 seconds, or raises `registry.errors.Rejected` with a text for the caller.
+
+    Anyone who reaches the RPC port can send a call. With access control on, its token must have the
+    right `needs`, in which "{node}" is the calling node. Only such a right proves the node's name:
+    `("node", "{node}", "write")` admits the tokens of agents.
+
+    A built-in feature's `request` is a subclass of `Call`, which declares all the rest. Its
+    `answer` receives the server's `ReplicatedState` and the call, after the token was checked.
     """
 
     name: str
     request: Any
-    answer: Callable[[Any, Any], Awaitable[Any]]
+    answer: Callable[..., Awaitable[Any]]
+    response: Any = Any
+    where: Literal["leader", "server"] = "leader"
+    needs: RequiredRight = MANAGEMENT_ONLY
+
+    def __post_init__(self) -> None:
+        for field, kind in (("request", self.request), ("response", self.response)):
+            if not (kind is None or isinstance(kind, type) or get_origin(kind)):
+                raise TypeError(f"CallHandler.{field}: gave {type(kind).__name__}, not a type")
+        match self.needs:
+            case (_, "{argument}" | "{each}" as name, _):
+                raise ValueError(f"CallHandler.needs: a call has no {name}")
 
 
 class PluginTasks(Protocol):
@@ -864,6 +905,18 @@ class PluginContext(Protocol):
         """Return the rights of a token, or all rights while access control is off.
 
         Raises `registry.errors.TokenNotFound`, and `Unavailable` if no server can resolve it.
+        """
+        ...
+
+    async def call(self, handler: CallHandler, request: Any, *, token: str | None = None) -> Any:
+        """Call one of this plugin's `registry_calls` on a server, and return its response.
+
+        Without `token`, the call has all rights on a server, and those of `acl.tokens.plugins` on a
+        client agent. So on behalf of a client, pass the client's token.
+
+        The handler runs at most once. Raises, from `registry.errors`: `PermissionDenied`;
+        `Rejected` if the handler does, or a message is invalid or too large; `NotFound` if the
+        server lacks the handler; `PluginError` if the handler fails; and `Unavailable`.
         """
         ...
 
@@ -1138,8 +1191,8 @@ def registry_dns_filters() -> Iterable[DnsFilter]:
 def registry_front_ends() -> Iterable[FrontEnd]:
     """Return servers for further protocols.
 
-    Called once at start, on every agent. If the hook raises, this plugin's front ends are not
-    available. Since 0.3.
+    Called once at start, on every agent. The servers run on the plugin's own event loop. If the
+    hook raises, this plugin's front ends are not available. Since 0.3.
     """
     raise NotImplementedError
 
@@ -1148,7 +1201,9 @@ def registry_front_ends() -> Iterable[FrontEnd]:
 def registry_leader_tasks() -> Iterable[LeaderTask]:
     """Return work that only the leader does.
 
-    Called once at start, on servers. If the hook raises, this plugin's tasks do not run. Since 0.3.
+    Called once at start, on servers; install the plugin on each. The tasks run on the plugin's own
+    event loop, after `registry_start`. If the hook raises, this plugin's tasks do not run.
+    Since 0.3.
     """
     raise NotImplementedError
 
@@ -1157,7 +1212,8 @@ def registry_leader_tasks() -> Iterable[LeaderTask]:
 def registry_calls() -> Iterable[CallHandler]:
     """Return handlers of calls between agents.
 
-    Called once at start, on servers. If the hook raises, this plugin's calls fail. Since 0.3.
+    Called once at start, on servers; install the plugin on each. `answer` runs on the plugin's own
+    event loop, after `registry_start`. If the hook raises, this plugin's calls fail. Since 0.3.
     """
     raise NotImplementedError
 

@@ -40,6 +40,7 @@ from registry.agent.local.anti_entropy import AntiEntropy
 from registry.agent.local.orders import Orders
 from registry.agent.local.sourced import SourcedServices
 from registry.agent.local.state import LocalState
+from registry.agent.plugin_calls import send_call
 from registry.agent.plugin_facts import agent_facts
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
@@ -219,6 +220,7 @@ class AgentParts:
             data_dir,
             metrics,
             partial(api_of_plugin, facade),
+            partial(send_call, facade),
             resolver,
         )
         self.lifecycle = Lifecycle(self._plugins, facts, SourcedServices(self.local))

@@ -16,7 +16,7 @@ from registry.config.discovery import JOIN_KEYS
 from registry.config.tls import dialling_context
 from registry.config.values import AgentConfig, Tokens
 from registry.plugin_api import Api
-from registry.plugins.lifecycle import AgentFacts
+from registry.plugins.lifecycle import AgentFacts, SendCall
 from registry.values.discovery import shown_join
 from registry.values.recorder import Recorder
 
@@ -35,6 +35,7 @@ def agent_facts(
     data_dir: Path | None,
     recorder: Recorder,
     api_of: Callable[[str], Api],
+    send_call: SendCall,
     resolver: RightsSource | None = None,
 ) -> AgentFacts:
     """`current` returns the configuration, which reloads change."""
@@ -51,6 +52,7 @@ def agent_facts(
         make_client=partial(local_client, current),
         data_dir=data_dir,
         recorder=recorder,
+        send_call=send_call,
         rights=resolver.rights if resolver else None,
     )
 

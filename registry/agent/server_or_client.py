@@ -23,6 +23,7 @@ from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
 from registry.agent.local.anti_entropy import node_registration
+from registry.agent.plugin_calls import plugin_call_table
 from registry.agent.protocols import Backend, Datacenters
 from registry.agent.rate_limit import LimitedBackend, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
@@ -286,15 +287,14 @@ class ServerRole(AgentRole):
             calls = {
                 **(self._issuer.calls() if self._issuer else {}),
                 **{each.request: each.answer for each in plugins.call_handlers()},
+                **plugin_call_table(plugins),
             }
-            leader_tasks = [each.run for each in plugins.leader_tasks()]
             self.server = build_server(
                 settings,
                 store,
                 machine,
                 host,
                 calls=calls,
-                leader_tasks=leader_tasks,
                 extend=lambda parts: plugins.from_features("registry_server", server=parts),
             )
         except BaseException:
@@ -473,6 +473,7 @@ def _server_plugins(config: AgentConfig, plugins: Plugins) -> ServerPlugins:
         sinks=plugins.change_sinks(),
         validators=plugins.kv_validators(),
         login_types=plugins.login_types() if config.acl.enabled else (),
+        leader_tasks=plugins.leader_tasks(),
     )
 
 

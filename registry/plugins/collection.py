@@ -18,8 +18,10 @@ from registry.errors import ConfigError, PluginError, RegistryError
 from registry.plugin_api import Rule
 from registry.plugins import feature_hooks, guards
 from registry.plugins.applications import GuardedRoute
+from registry.plugins.calls import GuardedCallHandler
 from registry.plugins.discovery import FoundPlugin, in_directories, installed
 from registry.plugins.fields import answer_error
+from registry.plugins.front_ends import GuardedFrontEnd
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.service_sources import GuardedSource
 from registry.plugins.settings import SETTINGS_KEY, PluginSelection, read_settings
@@ -399,13 +401,31 @@ class Plugins:
         return self._collect(hooks.DnsFilter)
 
     def front_ends(self) -> list[hooks.FrontEnd]:
-        return self._collect(hooks.FrontEnd)
+        """The front ends of the built-in features."""
+        found = self._collect(hooks.FrontEnd)
+        return [each for each in found if not isinstance(each, GuardedFrontEnd)]
+
+    def guarded_front_ends(self) -> list[GuardedFrontEnd]:
+        """The front ends of all other plugins."""
+        return [each for each in self._collect(hooks.FrontEnd) if isinstance(each, GuardedFrontEnd)]
 
     def leader_tasks(self) -> list[hooks.LeaderTask]:
         return self._collect(hooks.LeaderTask)
 
     def call_handlers(self) -> list[hooks.CallHandler]:
-        return self._collect(hooks.CallHandler)
+        """The call handlers of the built-in features."""
+        found = self._collect(hooks.CallHandler)
+        return [each for each in found if not isinstance(each, GuardedCallHandler)]
+
+    def guarded_call_handler(self, plugin: str, name: str) -> GuardedCallHandler | None:
+        """A call handler of any other plugin; None if it has none with this name now."""
+        for each in self._collect(hooks.CallHandler):
+            if isinstance(each, GuardedCallHandler) and (each.record.name, each.name) == (
+                plugin,
+                name,
+            ):
+                return each
+        return None
 
     def cli_commands(self) -> list[hooks.CliCommand]:
         return self._collect(hooks.CliCommand)

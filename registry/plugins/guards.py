@@ -55,8 +55,11 @@ from registry.hooks import (
     WriteRefused,
 )
 from registry.plugins.applications import guard_route
+from registry.plugins.calls import guard_call_handler
 from registry.plugins.fields import answer_error
+from registry.plugins.front_ends import guard_front_end
 from registry.plugins.join_providers import guard_provider
+from registry.plugins.leader_tasks import guard_leader_task
 from registry.plugins.login_guard import guard_login_type
 from registry.plugins.record import PluginRecord, timeout_text
 from registry.plugins.secret_guards import guard_key_service, without_error_text
@@ -416,10 +419,6 @@ def guard_command(command: CliCommand, record: PluginRecord, hook: str) -> CliCo
     return replace(command, run=run)
 
 
-def _as_it_is(item: Any, record: PluginRecord, hook: str) -> Any:
-    return item
-
-
 class HookRule(NamedTuple):
     """How contributions of one type are collected."""
 
@@ -448,8 +447,8 @@ RULES: dict[type, HookRule] = {
     DiscoveryProvider: HookRule("registry_discovery_providers", guard_provider),
     UiPanel: HookRule("registry_ui_panels", guard_panel, "{plugin}/{item.slug}"),
     DnsFilter: HookRule("registry_dns_filters", guard_dns_filter),
-    FrontEnd: HookRule("registry_front_ends", _as_it_is),
-    LeaderTask: HookRule("registry_leader_tasks", _as_it_is, "{plugin}/{item.name}"),
-    CallHandler: HookRule("registry_calls", _as_it_is, "{plugin}/{item.name}"),
+    FrontEnd: HookRule("registry_front_ends", guard_front_end),
+    LeaderTask: HookRule("registry_leader_tasks", guard_leader_task),
+    CallHandler: HookRule("registry_calls", guard_call_handler, "{plugin}/{item.name}"),
     CliCommand: HookRule("registry_cli_commands", guard_command),
 }

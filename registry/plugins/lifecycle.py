@@ -14,14 +14,18 @@ import msgspec
 
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
+from registry.hooks import CallHandler
 from registry.plugin_api import Api
 from registry.plugins.applications import GuardedRoute
+from registry.plugins.calls import decode_message, encode_message
 from registry.plugins.collection import Plugins
+from registry.plugins.front_ends import GuardedFrontEnd
 from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import PluginRecord
 from registry.plugins.service_sources import ServiceLists, SourceRunner
 from registry.plugins.supervisor import Supervisor
 from registry.private_files import make_private_directory, remove_tree
+from registry.tasks import run_on
 from registry.values.recorder import Recorder
 
 if TYPE_CHECKING:
@@ -35,7 +39,18 @@ STOP_LIMIT_S = 5.0
 
 START, STOP, CHANGED = "registry_start", "registry_stop", "registry_settings_changed"
 #: A plugin that has one of these hooks gets a context.
-_WITH_CONTEXT = (START, STOP, CHANGED, "registry_service_sources")
+_WITH_CONTEXT = (
+    START,
+    STOP,
+    CHANGED,
+    "registry_service_sources",
+    "registry_leader_tasks",
+    "registry_front_ends",
+    "registry_calls",
+)
+
+
+SendCall = Callable[[str, CallHandler, bytes, str | None], Coroutine[Any, Any, bytes]]
 
 
 class AgentFacts(msgspec.Struct, frozen=True):
@@ -53,6 +68,8 @@ class AgentFacts(msgspec.Struct, frozen=True):
     #: The parent of the plugins' data directories. None: their data ends with the agent.
     data_dir: Path | None
     recorder: Recorder
+    #: Takes a plugin's name, its handler, a request and a token. Runs on the agent's event loop.
+    send_call: SendCall
     #: Returns the rights of a token, on the agent's event loop. None: access control is off.
     rights: Callable[[str], Coroutine[Any, Any, Rights]] | None = None
 
@@ -103,6 +120,10 @@ class _Context:
             raise Unavailable("no server can resolve the token")
         return rights
 
+    async def call(self, handler: CallHandler, request: Any, *, token: str | None = None) -> Any:
+        sending = self._facts.send_call(self.plugin, handler, encode_message(request), token)
+        return decode_message(await run_on(sending, self._agent_loop), handler.response)
+
     async def close(self) -> None:
         await self.tasks.cancel(STOP_LIMIT_S)
         if self._client is not None:
@@ -119,7 +140,7 @@ class Lifecycle:
         self._sources = SourceRunner(services)
         self._facts = facts
         self._started: dict[PluginRecord, _Context] = {}
-        self._routes: set[GuardedRoute] = set()
+        self._serving: set[GuardedRoute | GuardedFrontEnd] = set()
 
     async def start(self) -> None:
         """Start all configured plugins. Raises nothing; failures are recorded."""
@@ -129,42 +150,49 @@ class Lifecycle:
                 if record not in self._started and self._plugins.is_configured(record):
                     group.create_task(self._start(record))
         await self._sources.update(self._plugins.service_sources(), self._started)
-        await self._run_lifespans(set(self._plugins.http_routes()))
+        front_ends = [each for each in self._plugins.guarded_front_ends() if each.record.context]
+        await self._serve({*self._plugins.http_routes(), *front_ends})
 
     async def settings_changed(self, names: set[str]) -> None:
         """Inform these plugins about new settings. Start plugins that were waiting for them."""
-        running = dict(self._started)
+        running, serving = dict(self._started), self._serving
         await self.start()
         async with asyncio.TaskGroup() as group:
             for record, context in running.items():
                 if record.name in names:
                     group.create_task(self._call(record, CHANGED, context, CHANGED_LIMIT_S))
+            for each in serving & self._serving:
+                if isinstance(each, GuardedFrontEnd) and each.record.name in names:
+                    group.create_task(each.configure())
 
     async def stop(self) -> None:
         """Stop all started plugins and their tasks."""
-        await self._run_lifespans(set())
+        await self._serve(set())
         async with asyncio.TaskGroup() as group:
             for record, context in self._started.items():
                 group.create_task(self._stop(record, context))
         self._started.clear()
 
-    async def _run_lifespans(self, routes: set[GuardedRoute]) -> None:
-        """Start the applications that these routes mount, and stop all others."""
-        before, self._routes = self._routes, routes
+    async def _serve(self, wanted: set[GuardedRoute | GuardedFrontEnd]) -> None:
+        """Start these front ends and mounted applications, after all others have stopped."""
+        before, self._serving = self._serving, wanted
         async with asyncio.TaskGroup() as group:
-            for route in before - routes:
-                group.create_task(route.stop())
-            for route in routes - before:
-                group.create_task(route.start())
+            for each in before - wanted:
+                group.create_task(each.stop())
+        async with asyncio.TaskGroup() as group:
+            for each in wanted - before:
+                group.create_task(each.start())
 
     async def _start(self, record: PluginRecord) -> None:
         context = _Context(record, self._plugins, self._facts)
         if await self._call(record, START, context, START_LIMIT_S):
             self._started[record] = context
+            record.set_context(context)
         else:
             await self._close(record, context)
 
     async def _stop(self, record: PluginRecord, context: _Context) -> None:
+        record.set_context(None)
         await self._call(record, STOP, context, STOP_LIMIT_S)
         await self._close(record, context)
 

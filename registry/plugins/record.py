@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from registry.acl.rights import NO_RIGHTS, Rights
 from registry.errors import Overloaded, PluginError, RegistryError
+from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
 from registry.shares import Budget, current_caller
 from registry.urls import with_shown_urls
@@ -123,11 +124,28 @@ class PluginRecord:
     rights: Rights = NO_RIGHTS
     on_event: Callable[[HookEvent], None] = field(kw_only=True)
     threads: PluginThreads = field(init=False)
+    #: None unless the plugin is started. Change it with `set_context`.
+    context: PluginContext | None = field(default=None, init=False)
+    _started: asyncio.Event = field(default_factory=asyncio.Event)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
 
     def __post_init__(self) -> None:
         self.threads = PluginThreads(self.name)
+
+    def set_context(self, context: PluginContext | None) -> None:
+        """Note that the plugin has started, or with None that it is stopping."""
+        self.context = context
+        if context is None:
+            self._started.clear()
+        else:
+            self._started.set()
+
+    async def started_context(self) -> PluginContext:
+        """Wait on the agent's event loop until the plugin is started, and return its context."""
+        while self.context is None:
+            await self._started.wait()
+        return self.context
 
     def failed(self, hook: str, error: BaseException | str) -> PluginError:
         """Record and log a failure. Returns it as an error that the caller may raise.

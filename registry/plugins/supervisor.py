@@ -80,16 +80,21 @@ class Supervisor:
             self._agent_loop.call_soon_threadsafe(function, *arguments)
 
 
+async def wait_or_cancel(task: asyncio.Task[Any]) -> None:
+    """Wait until the task has ended, in any way. If the caller is cancelled, cancel it first."""
+    try:
+        await asyncio.wait((task,))
+    except asyncio.CancelledError:
+        task.cancel()
+        await asyncio.wait((task,))
+        raise
+
+
 async def _error_of(function: Callable[[], Awaitable[object]], name: str) -> BaseException | None:
     """Await the function and return its error. Raises only if this task was cancelled."""
     # In a task of its own, so that the function can neither fake nor undo our cancellation.
     attempt = asyncio.get_running_loop().create_task(_attempt(function), name=name)
-    try:
-        await asyncio.wait((attempt,))
-    except asyncio.CancelledError:
-        attempt.cancel()
-        await asyncio.wait((attempt,))
-        raise
+    await wait_or_cancel(attempt)
     if attempt.cancelled():
         return RuntimeError("the task was cancelled by the plugin")
     return attempt.result()

@@ -38,8 +38,8 @@ from registry.server.datacenters import DatacenterClients
 from registry.server.departure import Departure
 from registry.server.expiry import SessionExpiry
 from registry.server.extensions import Extender, ServerExtension, ServerParts
-from registry.server.host import CallTable, Host, LeaderTask, ReplicatedState, ServerPlugins
-from registry.server.leader import Housekeeping, LeaderTasks, Task
+from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
+from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.levels import FeatureLevels
 from registry.server.members import Members
 from registry.server.migration import Migrations
@@ -97,13 +97,12 @@ def build_server(
     host: Host,
     *,
     calls: CallTable | None = None,
-    leader_tasks: Sequence[LeaderTask] = (),
     extend: Extender = lambda parts: (),
     rng: random.Random | None = None,
 ) -> Server:
     """Return a server that has bound its port and is ready for `run`.
 
-    `machine` has the state in `store`. `calls` and `leader_tasks` are added to the server's own.
+    `machine` has the state in `store`. `calls` are added to the server's own.
     `extend` returns what the features add.
 
     Raises `ConfigError` if the port is in use, and `StorageError` if the store belongs to another
@@ -132,6 +131,8 @@ def build_server(
 
     sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
     housekeeping = Housekeeping(machine, state.propose, settings.facts.feature_level)
+    of_plugins = PluginLeaderTasks(state, host.plugins)
+    core.plugin_changes.subscribe(of_plugins.use_plugins)
     leader = LeaderTasks(
         core.driver,
         host.recorder,
@@ -150,11 +151,12 @@ def build_server(
             cluster.confirmation.run,
             *access.leader_tasks,
             *(task for each in extensions for task in each.leader_tasks),
-            *(partial(task, state) for task in leader_tasks),
+            of_plugins.run,
         ),
     )
     # In this order: the leader's tasks end before anything else learns of the change.
     core.driver.role_changes.subscribe(leader.role_changed)
+    core.driver.role_changes.subscribe(of_plugins.role_changed)
     core.driver.role_changes.subscribe(core.role_changed)
 
     core.network.bind()

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from registry.hooks import ChangeSink, ExternalLog, KvValidator, LoginType
+from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType
 from registry.raft.messages import Configuration
 from registry.server.access.observer import RightsObserver
 from registry.server.change_feed import RowView
@@ -49,6 +49,7 @@ class ServerPlugins:
     sinks: Sequence[ChangeSink] = ()
     validators: Sequence[KvValidator] = ()
     login_types: Sequence[LoginType] = ()
+    leader_tasks: Sequence[LeaderTask] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,10 +87,9 @@ class ReplicatedState:
     propose: Callable[[Command], Coroutine[Any, Any, Any]]
     #: Reaches the states of other datacenters, which do check tokens.
     datacenters: DatacenterClients
+    #: For a leader task, the term of its leadership; otherwise 0.
+    term: int = 0
 
 
 #: The function that answers each type of call, after the caller's token was checked.
 CallTable = Mapping[type[Call[Any]], Callable[[ReplicatedState, Any], Awaitable[Any]]]
-
-#: Started each time that the server becomes the leader, and cancelled when its leadership ends.
-LeaderTask = Callable[[ReplicatedState], Coroutine[Any, Any, None]]

@@ -12,12 +12,16 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from registry.errors import NotLeader, RegistryError, ServerTooOld, StorageError
+from registry.hooks import LeaderTask
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.consensus import Consensus
+from registry.server.host import ReplicatedState, ServerPlugins
 from registry.server.restores import WriteCommand
+from registry.server.standing_tasks import StandingTasks
 from registry.state.base import Refused
 from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.kv import (
@@ -101,6 +105,26 @@ class LeaderTasks:
         async with asyncio.TaskGroup() as group:
             for task in self._tasks:
                 group.create_task(task())
+
+
+class PluginLeaderTasks:
+    """The leader tasks of features and plugins. A reload may change them during a leadership."""
+
+    def __init__(self, state: ReplicatedState, plugins: ServerPlugins) -> None:
+        self._state = state
+        self._tasks = StandingTasks[LeaderTask](lambda task: task.run(self._state))
+        self.use_plugins(plugins)
+
+    def use_plugins(self, plugins: ServerPlugins) -> None:
+        self._tasks.replace({task.name: task for task in plugins.leader_tasks})
+
+    def role_changed(self, change: RoleChange) -> None:
+        # Only terms that this server won: a task must never get the term of another leader.
+        if change.role is RaftRole.LEADER:
+            self._state = replace(self._state, term=change.term)
+
+    async def run(self) -> None:
+        await self._tasks.run()
 
 
 class Housekeeping:

@@ -95,7 +95,9 @@ def test_reports_of_the_configuration_hide_credentials() -> None:
     loaded = load(*(f"-{flag}=provider=cloud then=x api_key=hunter2" for flag in flags))
     shown = debug_config(loaded.config)
     assert shown["RetryJoinLAN"] == ["provider=cloud then=x api_key=hidden"]
-    for_plugins = agent_facts(lambda: loaded.config, "", None, NullRecorder(), Mock()).config
+    for_plugins = agent_facts(
+        lambda: loaded.config, "", None, NullRecorder(), Mock(), Mock()
+    ).config
     assert "hunter2" not in json.dumps([shown, plan_reload(load(), loaded).plain()])
     assert "hunter2" not in repr(for_plugins)
 

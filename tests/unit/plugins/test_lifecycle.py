@@ -62,6 +62,7 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         make_client=httpx.AsyncClient,
         data_dir=data_dir,
         recorder=NullRecorder(),
+        send_call=Mock(),
     )
     return Lifecycle(plugins, facts, SourcedServices(LocalState(AgentConfig(), plugins.check_type)))
 

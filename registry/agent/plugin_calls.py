@@ -1,0 +1,93 @@
+"""Carries the calls of plugins over RPC: from any agent to the leader, or to any server.
+
+A call names the right that its handler needs. The server checks the token for this right, as for
+every call, and then answers only if its own handler needs the same one. So a caller cannot choose
+a lesser right, and learns nothing about the handlers that it may not call.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+
+from registry.acl.rights import Rights
+from registry.agent.facade import AgentFacade
+from registry.errors import NotFound
+from registry.hooks import CallHandler, RequiredRight
+from registry.plugins import Plugins
+from registry.plugins.calls import ANSWER_LIMIT_S
+from registry.server.host import CallTable, ReplicatedState
+from registry.server.rpc.calls import Call, LeaderCall
+from registry.state.base import ReadOptions
+from registry.storage.store import Reader
+
+
+class PluginMessage(msgspec.Struct, frozen=True, array_like=True):
+    plugin: str
+    handler: str
+    needs: RequiredRight
+    node: str  # of the calling agent, as it says
+    request: bytes
+
+
+def _authorize(call: PluginCall | PluginLeaderCall, rights: Rights, reader: Reader) -> None:
+    resource, name, access = call.message.needs
+    rights.validate(resource, call.message.node if name == "{node}" else name, access)
+
+
+class PluginCall(Call[bytes], frozen=True, array_like=True):
+    """Calls a plugin's handler on any server."""
+
+    method = "plugin"
+    authorize = _authorize
+    repeatable = False
+    takes_s = ANSWER_LIMIT_S
+
+    message: PluginMessage
+
+
+class PluginLeaderCall(LeaderCall[bytes], frozen=True, array_like=True, kw_only=True):
+    """Calls a plugin's handler on the leader."""
+
+    method = "plugin-leader"
+    authorize = _authorize
+    repeatable = False
+    takes_s = ANSWER_LIMIT_S
+    fields_min = 2
+
+    message: PluginMessage
+
+
+async def send_call(
+    agent: AgentFacade, plugin: str, handler: CallHandler, request: bytes, token: str | None
+) -> bytes:
+    """Return the response. A `token` of None stands for the one that the agent's plugins have."""
+    if token is None:
+        token = agent.server_token or agent.tokens.plugins
+    message = PluginMessage(plugin, handler.name, handler.needs, agent.node_name, request)
+    kind = PluginLeaderCall if handler.where == "leader" else PluginCall
+    return await agent.backend.acting_as(token).ask(kind(message=message))
+
+
+def plugin_call_table(plugins: Plugins) -> CallTable:
+    """The handlers of a server for the calls of all plugins. They follow reloads."""
+    return {
+        PluginCall: partial(_answer, plugins, "server"),
+        PluginLeaderCall: partial(_answer, plugins, "leader"),
+    }
+
+
+async def _answer(
+    plugins: Plugins, where: str, state: ReplicatedState, call: PluginCall | PluginLeaderCall
+) -> bytes:
+    message = call.message
+    handler = plugins.guarded_call_handler(message.plugin, message.handler)
+    if handler is None or (tuple(handler.needs), handler.where) != (message.needs, where):
+        raise NotFound(
+            "the server has no such call of a plugin; install and configure the same version of "
+            "the plugin on every server"
+        )
+    if where == "leader":
+        await state.admit(ReadOptions())  # a forwarded call may arrive at a deposed leader
+    return await handler.handle(message.request, message.node)

@@ -1,0 +1,74 @@
+"""The plugin's side of its calls between agents: encodes the messages, and runs the handler.
+
+`registry.agent.plugin_calls` sends them, and checks the caller's rights.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import asdict
+
+from registry.errors import RegistryError, Rejected, TooLarge, Unavailable
+from registry.hooks import CallHandler, PluginContext
+from registry.plugins.record import PluginRecord
+
+#: The largest request and the largest response, as MessagePack.
+MESSAGE_BYTES_MAX = 256 << 10
+
+#: Time limit for a handler.
+ANSWER_LIMIT_S = 10.0
+
+
+def encode_message(value: object) -> bytes:
+    """Raises `TooLarge`, and `TypeError` for a value that MessagePack cannot hold."""
+    return _bounded(msgspec.msgpack.encode(value))
+
+
+def decode_message(message: bytes, kind: Any) -> Any:
+    """Raises `TooLarge`, and `Rejected` if the message is not of this type."""
+    try:
+        return msgspec.msgpack.decode(_bounded(message), type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Rejected(f"the message of a plugin's call is invalid: {error}") from error
+
+
+def _bounded(message: bytes) -> bytes:
+    if len(message) > MESSAGE_BYTES_MAX:
+        raise TooLarge(f"the message of a plugin's call has more than {MESSAGE_BYTES_MAX} bytes")
+    return message
+
+
+class GuardedCallHandler(CallHandler, frozen=True, kw_only=True):
+    """A plugin's handler. Call `handle` instead of `answer`."""
+
+    record: PluginRecord
+    hook: str
+
+    async def handle(self, request: bytes, node: str) -> bytes:
+        """Return the response. Raises `Rejected`, `PluginError`, `Overloaded`, `Unavailable`."""
+        if (context := self.record.context) is None:
+            raise Unavailable(f"plugin {self.record.name} is not started on the server")
+        response: bytes = await self.record.call_for_client(
+            self.hook, self._answer, context, request, node, limit_s=ANSWER_LIMIT_S
+        )
+        return response
+
+    async def _answer(self, context: PluginContext, message: bytes, node: str) -> bytes:
+        request = decode_message(message, self.request)
+        try:
+            response = await self.answer(context, request, node)
+        except Rejected as error:
+            raise Rejected(str(error)) from error
+        except RegistryError as error:
+            # Passed on, `NotLeader` or `Unreachable` would make the caller run the handler again.
+            raise RuntimeError(f"{type(error).__name__}: {error}") from error
+        try:
+            return encode_message(response)
+        except TooLarge as error:
+            raise ValueError(str(error)) from error
+
+
+def guard_call_handler(given: CallHandler, record: PluginRecord, hook: str) -> GuardedCallHandler:
+    return GuardedCallHandler(**asdict(given), record=record, hook=hook)

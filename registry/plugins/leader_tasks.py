@@ -1,0 +1,37 @@
+"""Runs the leader tasks of a plugin as supervised tasks on that plugin's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from registry.hooks import LeaderTask, PluginContext
+from registry.plugins.record import PluginRecord
+from registry.plugins.supervisor import wait_or_cancel
+from registry.tasks import run_on
+
+
+class _Leadership(Protocol):
+    @property
+    def term(self) -> int: ...
+
+
+def guard_leader_task(task: LeaderTask, record: PluginRecord, hook: str) -> LeaderTask:
+    """The new `run` raises nothing, and its cancellation does not wait for the plugin: neither
+    may disturb the leader's other work."""
+    previous_term_ended = asyncio.Lock()
+
+    async def run(leadership: _Leadership) -> None:
+        context = await record.started_context()
+        await run_on(supervise(context, leadership.term), record.threads.loop())
+
+    async def supervise(context: PluginContext, term: int) -> None:
+        async with previous_term_ended:
+            if record.context is context:  # else the plugin was stopped meanwhile
+                work = partial(task.run, context, term)
+                await wait_or_cancel(context.tasks.supervise(work, name=task.name))
+
+    return replace(task, name=f"{record.name}/{task.name}", run=run)
