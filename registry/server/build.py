@@ -132,7 +132,6 @@ def build_server(
     sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
     housekeeping = Housekeeping(machine, state.propose, settings.facts.feature_level)
     of_plugins = PluginLeaderTasks(state, host.plugins)
-    core.plugin_changes.subscribe(of_plugins.use_plugins)
     leader = LeaderTasks(
         core.driver,
         host.recorder,
@@ -159,6 +158,10 @@ def build_server(
     core.driver.role_changes.subscribe(of_plugins.role_changed)
     core.driver.role_changes.subscribe(core.role_changed)
 
+    def use_plugins(plugins: ServerPlugins) -> None:
+        core.use_plugins(plugins)
+        of_plugins.use_plugins(plugins)
+
     core.network.bind()
     return Server(
         settings=settings,
@@ -181,7 +184,7 @@ def build_server(
         reconciler=cluster.reconciler,
         sessions=sessions,
         admit=core.admit,
-        use_plugins=core.use_plugins,
+        use_plugins=use_plugins,
         tasks=(
             core.network.run,
             core.driver.run,
