@@ -594,11 +594,16 @@ class LoginType(msgspec.Struct, frozen=True, kw_only=True):
     invalid. `verify` receives the `Config` and a bearer token. It returns `LoginClaims` or raises
     `LoginRefused`. Each may be async, or block, for 10 seconds at most. While the plugin fails,
     logins are refused.
+
+    A type whose values are always the same may describe them with `claims_type`: a `TypedDict` with
+    one key, which holds a `TypedDict` of the values. Binding rules then write `KEY.NAME` for
+    `value.NAME`, and a selector with an unknown name is refused.
     """
 
     name: str
     value_names: Callable[[Mapping[str, Any]], Any]
     verify: Callable[[Mapping[str, Any], str], Any]
+    claims_type: type | None = None
 
 
 class DiscoveryFailed(Exception):

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, TypedDict
+from typing import Final, NamedTuple, TypedDict
 
 from registry.acl.templates import TEMPLATES, is_identity_name, template_error
 from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.validation import is_policy_name
-from registry.hooks import LoginClaims
+from registry.hooks import LoginClaims, LoginType
 from registry.server.reading.filters import InvalidFilter, compile_expression
 from registry.values.acl import (
     AclLink,
@@ -45,30 +45,25 @@ class _Selectable(TypedDict):
     list: _Lists
 
 
-class _ServiceAccount(TypedDict):
-    namespace: str
-    name: str
-    uid: str
+class Scope(NamedTuple):
+    """How rules name the claims: the first word of the variables, and what selectors see."""
+
+    word: str = "value"
+    selectable: type = _Selectable
+
+    @classmethod
+    def of(cls, login_type: LoginType) -> Scope:
+        if (kind := login_type.claims_type) is None:
+            return cls()
+        (word,) = kind.__annotations__
+        return cls(word, kind)
+
+    def variables(self, values: Mapping[str, str]) -> _Variables:
+        return {f"{self.word}.{name}": value for name, value in values.items()}
 
 
-class _KubernetesSelectable(TypedDict):
-    serviceaccount: _ServiceAccount
-
-
-def _scope(method: AclAuthMethod) -> tuple[str, type]:
-    """The first word of the method's variables, and the type that its selectors see."""
-    if method.type == "kubernetes":
-        return "serviceaccount", _KubernetesSelectable
-    return "value", _Selectable
-
-
-def _variables(method: AclAuthMethod, values: Mapping[str, str]) -> _Variables:
-    return {f"{_scope(method)[0]}.{name}": value for name, value in values.items()}
-
-
-def _name_variables(method: AclAuthMethod, values: Mapping[str, str]) -> _Variables:
-    own = {"auth_method_type": method.type, "auth_method_name": method.name}
-    return {**_variables(method, values), **own}
+def _name_variables(method: AclAuthMethod, variables: _Variables) -> _Variables:
+    return {**variables, "auth_method_type": method.type, "auth_method_name": method.name}
 
 
 def _unknown_variable_error(field: str, text: str, known: _Variables) -> str | None:
@@ -78,19 +73,21 @@ def _unknown_variable_error(field: str, text: str, known: _Variables) -> str | N
     return None
 
 
-def name_format_error(method: AclAuthMethod, value_names: Sequence[str]) -> str | None:
+def name_format_error(
+    method: AclAuthMethod, scope: Scope, value_names: Sequence[str]
+) -> str | None:
     """The error in the `TokenNameFormat` of a method whose logins have these values, or None."""
-    known = _name_variables(method, dict.fromkeys(value_names, ""))
+    known = _name_variables(method, scope.variables(dict.fromkeys(value_names, "")))
     return _unknown_variable_error("TokenNameFormat", method.token_name_format, known)
 
 
-def rule_error(rule: BindingRule, method: AclAuthMethod, value_names: Sequence[str]) -> str | None:
+def rule_error(rule: BindingRule, scope: Scope, value_names: Sequence[str]) -> str | None:
     """The error in a rule for a method whose logins have these values, or None."""
     try:
-        compile_expression(rule.selector, _scope(method)[1])
+        compile_expression(rule.selector, scope.selectable)
     except InvalidFilter as problem:
         return f"invalid Binding Rule: Selector is invalid: {problem}"
-    error = _target_error(rule, _variables(method, dict.fromkeys(value_names, "")))
+    error = _target_error(rule, scope.variables(dict.fromkeys(value_names, "")))
     return error and f"Invalid Binding Rule: {error}"
 
 
@@ -113,9 +110,9 @@ def _target_error(rule: BindingRule, known: _Variables) -> str | None:
 
 
 def matching_rules(
-    rules: Iterable[BindingRule], method: AclAuthMethod, claims: LoginClaims
+    rules: Iterable[BindingRule], scope: Scope, claims: LoginClaims
 ) -> tuple[BindingRule, ...]:
-    word, kind = _scope(method)
+    word, kind = scope
     item = {word: claims.values, "list": claims.lists}
     # Strict, or `value.mail matches "@corp$"` would select each login without a mail address.
     return tuple(
@@ -124,10 +121,15 @@ def matching_rules(
 
 
 def bound_token(
-    rules: Sequence[BindingRule], method: AclAuthMethod, claims: LoginClaims, datacenter: str
+    rules: Sequence[BindingRule],
+    method: AclAuthMethod,
+    scope: Scope,
+    claims: LoginClaims,
+    datacenter: str,
 ) -> Token:
     """A token with the rights of these rules. Raises `Rejected` for a bad name."""
-    variables, for_name = _variables(method, claims.values), _name_variables(method, claims.values)
+    variables = scope.variables(claims.values)
+    for_name = _name_variables(method, variables)
 
     def names(bind_type: str) -> list[str]:
         chosen = (rule for rule in rules if rule.bind_type == bind_type)

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from registry.background import in_background
 from registry.errors import Overloaded, PermissionDenied, Rejected, TokenNotFound, TooLarge
 from registry.features.acl.bindings import (
+    Scope,
     bound_token,
     matching_rules,
     name_format_error,
@@ -76,14 +77,15 @@ class Logins:
         if method is None:
             raise TokenNotFound
         self._validate_locality(method)
+        scope = self._scope(method)
         claims = await self._verified(method, call.bearer_token)
         _, stored = ListBindingRules(auth_method=method.name).run(state.machine.reader)
         rules = await in_background(
-            lambda pace: matching_rules(pace.through(stored, items_per_look=1), method, claims)
+            lambda pace: matching_rules(pace.through(stored, items_per_look=1), scope, claims)
         )
         if not rules:
             raise PermissionDenied
-        token = bound_token(rules, method, claims, self._datacenter)
+        token = bound_token(rules, method, scope, claims, self._datacenter)
         token = replace(token, description=description)
         result: Token | Refused = await state.propose(
             CompleteLogin(token=token, method_index=method.modify_index, rules=rules)
@@ -116,15 +118,15 @@ class Logins:
         await self._state.admit(ReadOptions())  # a new leader may lack recent methods
         method = _accepted(command.outcome(self._state.machine.reader))
         self._validate_locality(method)
-        if error := name_format_error(method, await self._value_names(method)):
+        if error := name_format_error(method, self._scope(method), await self._value_names(method)):
             raise _invalid(error)
         return replace(command, method=method)
 
     async def _prepare_rule(self, command: SetBindingRule) -> Command:
         await self._state.admit(ReadOptions())
         method = _accepted(command.owner(self._state.machine.reader))
-        names = await self._value_names(method)
-        if error := await in_background(lambda pace: rule_error(command.rule, method, names)):
+        scope, names = self._scope(method), await self._value_names(method)
+        if error := await in_background(lambda pace: rule_error(command.rule, scope, names)):
             raise Rejected(error)
         return command
 
@@ -147,6 +149,9 @@ class Logins:
             return list(await self._type_of(method).value_names(_config(method)))
         except ValueError as problem:
             raise _invalid(str(problem)) from None
+
+    def _scope(self, method: AclAuthMethod) -> Scope:
+        return Scope.of(self._type_of(method))
 
     def _type_of(self, method: AclAuthMethod) -> LoginType:
         types = {kind.name: kind for kind in self._plugins().login_types}

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypedDict
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -26,6 +26,18 @@ TIMEOUT_S: Final = 4.0
 _KEYS: Final = ("Host", "CACert", "ServiceAccountJWT")
 #: An annotation of a service account that replaces its name in binding rules.
 _NAME_ANNOTATION: Final = "consul.hashicorp.com/service-name"
+
+
+class _ServiceAccount(TypedDict):
+    namespace: str
+    name: str
+    uid: str
+
+
+class Claims(TypedDict):
+    """What binding rules see of a login."""
+
+    serviceaccount: _ServiceAccount
 
 
 class _Settings(NamedTuple):
@@ -57,7 +69,7 @@ class _ApiObject(msgspec.Struct):
 
 async def value_names(config: Mapping[str, Any]) -> list[str]:
     await asyncio.to_thread(_settings, config)
-    return ["namespace", "name", "uid"]
+    return list(_ServiceAccount.__annotations__)
 
 
 async def verify(config: Mapping[str, Any], bearer_token: str) -> LoginClaims:

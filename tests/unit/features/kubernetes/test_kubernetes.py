@@ -68,6 +68,9 @@ async def test_service_accounts_log_in(config: dict[str, str]) -> None:
         rule["Selector"] = "serviceaccount.namespace==shop"
         (await agent.http.put("/v1/acl/auth-method", json=method)).raise_for_status()
         (await agent.http.put("/v1/acl/binding-rule", json=rule)).raise_for_status()
+        typo = {**rule, "Selector": "serviceaccount.namepsace!=shop"}
+        response = await agent.http.put("/v1/acl/binding-rule", json=typo)
+        assert "Selector is invalid" in response.text
         assert await services("web") == [{"ServiceName": "web"}]
         assert await services("renamed") == [{"ServiceName": "cart"}]
         assert await services("foreign") == "Permission denied"
