@@ -34,6 +34,7 @@ from registry.storage.store import Store
 FEATURES: list[str] = [
     "acl",
     "audit",
+    "console",
     "dns",
     "exec",
     "jwt",

@@ -34,10 +34,9 @@ from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.coordinates import CoordinateSync
-from registry.agent.gossip.events import NEW_LEADER, ORDER, PREFIX, GossipEvents, concerns
+from registry.agent.gossip.events import NEW_LEADER, PREFIX, SYNC, GossipEvents, concerns
 from registry.agent.identity import node_id, server_id
 from registry.agent.local.anti_entropy import AntiEntropy
-from registry.agent.local.orders import Orders
 from registry.agent.local.sourced import SourcedServices
 from registry.agent.local.state import LocalState
 from registry.agent.plugin_calls import send_call
@@ -172,7 +171,12 @@ class AgentParts:
             self._own_backend,
             node_id,
             cluster_size=self._cluster_size,
-            orders=Orders(self.local, self._own_backend, files=self._service_files),
+            steps=self._plugins.from_features(
+                "registry_sync_steps",
+                local=self.local,
+                backend=self._own_backend,
+                service_files=self._service_files,
+            ),
             announce=pools.announce_outdated,
             has_caught_up=resources.has_caught_up,
         )
@@ -286,7 +290,7 @@ class AgentParts:
         name, payload = event.name, event.payload
         if name == NEW_LEADER:
             self.sync.trigger_full()
-        elif name == ORDER and payload.lower() == self.facade.node_name.lower().encode():
+        elif name == SYNC and payload.lower() == self.facade.node_name.lower().encode():
             self.sync.trigger_full_soon()
         elif name.startswith(PREFIX):
             self._events.receive_gossip(name, payload)

@@ -289,6 +289,7 @@ class ServerRole(AgentRole):
                 **{each.request: each.answer for each in plugins.call_handlers()},
                 **plugin_call_table(plugins),
             }
+            caches = plugins.from_features("registry_query_caches", config=config, machine=machine)
             self.server = build_server(
                 settings,
                 store,
@@ -296,6 +297,7 @@ class ServerRole(AgentRole):
                 host,
                 calls=calls,
                 extend=lambda parts: plugins.from_features("registry_server", server=parts),
+                caches=caches,
             )
         except BaseException:
             self._store.close()
@@ -453,8 +455,6 @@ def server_settings(
         bootstrap_expect=0 if config.bootstrap else config.bootstrap_expect,
         bootstrap=config.bootstrap or config.dev_mode,
         first_engine=config.first_engine,
-        # A development agent starts empty.
-        serves_ui=config.ui_config.enabled and not config.dev_mode,
     )
 
 

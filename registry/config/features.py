@@ -14,12 +14,16 @@ from registry.config.values import AgentConfig
 def without_disabled_features(
     config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
 ) -> AgentConfig:
-    """Close the port of a disabled feature, and warn of each `given` key that asks for one.
+    """Turn off the settings of disabled features, and warn of each `given` key that asks for one.
 
     Where security depends on the feature, a rule refuses the configuration instead.
     """
-    asking = {
+    asking: dict[str, dict[str, object]] = {
         "acl": {"acl.record_usage": config.acl.record_usage},
+        "console": {
+            "ui_config.enabled": config.ui_config.enabled and not config.dev_mode,  # -dev sets it
+            "ui_config.dir": config.ui_config.dir,
+        },
         "dns": {
             "ports.dns": given.get("ports", {}).get("dns", 0) > 0,
             "addresses.dns": config.addresses.dns,
@@ -31,6 +35,8 @@ def without_disabled_features(
         if feature in config.plugins.disable:
             reason = f'plugins.disable has "{feature}"'
             warnings += [Finding(Verdict.NO_EFFECT, key, reason) for key in keys if keys[key]]
+    if "console" in config.plugins.disable:
+        config = replace(config, ui_config=replace(config.ui_config, enabled=False, dir=""))
     if "dns" in config.plugins.disable:
         return replace(config, ports=replace(config.ports, dns=-1))
     return config

@@ -1,4 +1,4 @@
-"""The Starlette application: the endpoints of the core, the files of the UI, and plugins' routes.
+"""The Starlette application: the endpoints of the core and of features, and plugins' routes.
 
 Every route hands its requests to the pipeline, so the same rules apply to all of them.
 """
@@ -14,7 +14,6 @@ from starlette.middleware import Middleware
 from starlette.types import Receive, Scope, Send
 
 from registry.agent.facade import AgentFacade
-from registry.config.web_ui import serves_ui, ui_path
 from registry.http import openapi
 from registry.http.api import Routes
 from registry.http.asgi import ConnectionRules, respond
@@ -41,13 +40,11 @@ from registry.http.endpoints import (
     stream,
     txn,
 )
-from registry.http.mounts import pattern_of
+from registry.http.mounts import ApiRoute, pattern_of
 from registry.http.pipeline import RequestPipeline
 from registry.http.plugin_middleware import PluginMiddleware
 from registry.http.plugin_routes import plugin_route
 from registry.http.routing import Router
-from registry.http.ui import actions, console, files, panels, search
-from registry.http.ui import catalog as ui_catalog
 from registry.values.limits import Limit
 
 #: The routes that every agent serves.
@@ -73,11 +70,6 @@ TABLES: tuple[Routes, ...] = (
     status.routes,
     stream.routes,
     txn.routes,
-    actions.routes,
-    ui_catalog.routes,
-    console.routes,
-    panels.routes,
-    search.routes,
 )
 
 
@@ -88,9 +80,6 @@ def build_routes(agent: AgentFacade) -> tuple[Router, PluginMiddleware | None]:
     for table in plugins.from_features("registry_endpoints", agent=agent):
         router.include(table)
     router.include(openapi.routes_of(router))
-    if serves_ui(agent.config):
-        router.include(panels.pages_of(agent.config))
-    plugins.ui_panels()  # load the panels now instead of during the first page request
     methods, around = plugins.auth_methods(), plugins.http_middleware()
     return router, PluginMiddleware(methods, around) if methods or around else None
 
@@ -108,13 +97,12 @@ def create_application(pipeline: RequestPipeline, head_limit: Limit) -> Starlett
 def application_routes(pipeline: RequestPipeline) -> list[routing.BaseRoute]:
     """Return the routes for the pipeline's present router. A plugin cannot take the core's."""
     agent = pipeline.agent
-    routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline)]
-    if serves_ui(agent.config):
-        routes.append(files.route_of(pipeline))
+    mounts: list[ApiRoute] = agent.plugins.from_features("registry_mounts", pipeline=pipeline)
+    routes: list[routing.BaseRoute] = [CoreEndpoints(pipeline), *mounts]
     for given in agent.plugins.http_routes():
         pattern = pattern_of(given.route)
-        is_in_ui = serves_ui(agent.config) and pattern.startswith(ui_path(agent.config))
-        if is_in_ui or (pattern != "/" and pipeline.router.find(pattern) is not None):
+        is_mounted = any(pattern.startswith(mount.pattern) for mount in mounts)
+        if is_mounted or (pattern != "/" and pipeline.router.find(pattern) is not None):
             agent.plugins.refuse(given.hook, given, f"{given.name} is served twice")
         else:
             routes.append(plugin_route(pipeline, given))

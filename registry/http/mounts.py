@@ -168,13 +168,13 @@ class ApiRoute(routing.BaseRoute):
         operations: tuple[Operation, ...] = (),
     ) -> None:
         self._pipeline, self._route, self._serve = pipeline, route, serve
-        self._operations, self._pattern = operations, pattern_of(route)
+        self._operations, self.pattern = operations, pattern_of(route)
         self._methods = methods
         self._tasks: set[asyncio.Task[None]] = set()
         # A key may contain line breaks. Starlette would not match it, or would cut off the last.
         route.path_regex = re.compile(route.path_regex.pattern, re.DOTALL)
         described = dict.fromkeys(methods, operations)
-        pipeline.router.announce(RoutedPattern(self._pattern, {}, described))
+        pipeline.router.announce(RoutedPattern(self.pattern, {}, described))
 
     def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
         if not takes_names(self._route) and self._pipeline.router.redirect(scope["raw_path"]):
@@ -193,5 +193,5 @@ class ApiRoute(routing.BaseRoute):
         with closing(AsgiCall(scope, self._tasks)) as call:
             handlers = dict.fromkeys(methods, partial(self._serve, call))
             operations = dict.fromkeys(methods, self._operations)
-            endpoint = RoutedPattern(self._pattern, dict(handlers), operations)
+            endpoint = RoutedPattern(self.pattern, dict(handlers), operations)
             await respond(self._pipeline, Match(endpoint, argument), scope, receive, send)

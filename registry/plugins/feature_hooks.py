@@ -78,3 +78,31 @@ def registry_server(server: Any) -> Iterable[Any]:
     Called once on each server, before it runs.
     """
     raise NotImplementedError
+
+
+@hookspec
+def registry_mounts(pipeline: Any) -> Iterable[Any]:
+    """Return Starlette mounts (`registry.http.mounts.ApiRoute`) for this `RequestPipeline`.
+
+    Plugins cannot add routes below their paths. Called after each `registry_endpoints`.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_query_caches(config: Any, machine: Any) -> Iterable[Any]:
+    """Return caches (`registry.server.reading.query_cache.QueryCache`) for a `StateMachine`.
+
+    Called once, when a server is created. `config` is the `AgentConfig`.
+    """
+    raise NotImplementedError
+
+
+@hookspec
+def registry_sync_steps(local: Any, backend: Any, service_files: Any) -> Iterable[Any]:
+    """Return work for each full sync of an agent (`registry.agent.local.anti_entropy.SyncStep`).
+
+    `local` is its `LocalState`, and `backend` acts with the agent's own token. `service_files()`
+    returns the file that defines each service, by service id. Called once.
+    """
+    raise NotImplementedError

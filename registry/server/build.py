@@ -46,6 +46,7 @@ from registry.server.migration import Migrations
 from registry.server.proposals import Preparations, Proposer, WritePreparation
 from registry.server.readiness import ReadinessProbe
 from registry.server.reading.answer_source import AnswerSource
+from registry.server.reading.query_cache import QueryCache
 from registry.server.reading.reads import Reads
 from registry.server.readmission import Readmission
 from registry.server.reconcile import Reconciler
@@ -82,9 +83,9 @@ from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.validation import Validators
 from registry.state.backup.restore import SwitchState
-from registry.state.catalog.commands import GiveOrder
+from registry.state.base import AgentRequest
 from registry.state.cluster import cluster_identity
-from registry.state.machine import StateMachine
+from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
 from registry.storage.store import Store
@@ -97,18 +98,19 @@ def build_server(
     host: Host,
     *,
     calls: CallTable | None = None,
+    caches: Sequence[QueryCache] = (),
     extend: Extender = lambda parts: (),
     rng: random.Random | None = None,
 ) -> Server:
     """Return a server that has bound its port and is ready for `run`.
 
-    `machine` has the state in `store`. `calls` are added to the server's own.
+    `machine` has the state in `store`. `calls` and `caches` are added to the server's own.
     `extend` returns what the features add.
 
     Raises `ConfigError` if the port is in use, and `StorageError` if the store belongs to another
     server.
     """
-    core = _Core(settings, store, machine, host, rng)
+    core = _Core(settings, store, machine, host, caches, rng)
     access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
     cluster = _Cluster(core)
     state, reads = access.state, access.reads
@@ -193,7 +195,7 @@ def build_server(
             cluster.readmission.run,
             core.feed.run,
             core.datacenters.run,
-            *([reads.summaries.find] if settings.serves_ui else []),
+            *(cache.warm_up for cache in caches),
             *access.tasks,
         ),
     )
@@ -208,9 +210,10 @@ class _Core:
         store: Store,
         machine: StateMachine,
         host: Host,
+        caches: Sequence[QueryCache],
         rng: random.Random | None,
     ) -> None:
-        self.settings, self.machine, self.host = settings, machine, host
+        self.settings, self.machine, self.host, self.caches = settings, machine, host, caches
         facts, hold_s, recorder = settings.facts, settings.hold_timeout_s, host.recorder
         self.network = network = ServerNetwork(settings.network, recorder)
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
@@ -221,7 +224,8 @@ class _Core:
         self.other_gates = OtherGates(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine.reader, self.members)
         self.proposer = Proposer(driver, machine, self.levels, recorder)
-        self.proposer.subscribe((GiveOrder,), self._announce_order)
+        requests = [kind for kind in SCHEMA.commands if issubclass(kind, AgentRequest)]
+        self.proposer.subscribe(requests, self._request_sync)
         self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)
         self.datacenters = DatacenterClients(
@@ -246,10 +250,10 @@ class _Core:
         if change.role is RaftRole.LEADER:
             self.host.gossip.announce_leader()
 
-    def _announce_order(self, order: GiveOrder, applied: asyncio.Future[Any]) -> None:
+    def _request_sync(self, request: AgentRequest, applied: asyncio.Future[Any]) -> None:
         def announce(_: object) -> None:
             if not applied.cancelled() and applied.exception() is None:
-                self.host.gossip.announce_order(order.node)
+                self.host.gossip.request_sync(request.node)
 
         applied.add_done_callback(announce)
 
@@ -385,6 +389,7 @@ def _reads(core: _Core, gate: Gate | None) -> tuple[Reads, ReplicatedState]:
         access=gate,
         other_gates=core.other_gates,
         has_own_checks=core.host.has_own_checks,
+        caches=core.caches,
     )
     return reads, ReplicatedState(
         core.machine, reads.admit, core.proposer.propose, core.datacenters

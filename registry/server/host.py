@@ -35,8 +35,8 @@ class Gossip(MemberPool, Protocol):
     def announce_leader(self) -> None:
         """Tell all agents that this server has become the leader."""
 
-    def announce_order(self, node: str) -> None:
-        """Tell the agent of a node that the state has an order for it."""
+    def request_sync(self, node: str) -> None:
+        """Ask the agent of a node to run a full sync soon."""
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         """Perform a key operation in all pools of this server."""

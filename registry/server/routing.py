@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -33,13 +33,8 @@ from registry.state.base import (
 from registry.state.limits import (
     validate_command,
 )
-from registry.state.recent_queries import ChangedAfter
 
 T = TypeVar("T")
-
-#: The hold time of a client that follows changes. It shows the state to a user, and should soon say
-#: that the state may be old.
-FOLLOWER_HOLD_S: Final = 3.0
 
 
 class LocalWrites(Protocol):
@@ -113,7 +108,7 @@ class ReadRouter:
             call,
             lambda: self.here.read(query, call.options_left(), token),
             token=token,
-            hold_s=FOLLOWER_HOLD_S if isinstance(query, ChangedAfter) else None,
+            hold_s=query.hold_s,
         )
 
 

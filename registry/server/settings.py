@@ -36,5 +36,3 @@ class ServerSettings:
     bootstrap: bool = False
     #: The log engine of a cluster that this server creates with others; "": Raft.
     first_engine: str = ""
-    #: Whether to summarize the services at the start, so that the first page need not wait for it.
-    serves_ui: bool = False

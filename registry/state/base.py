@@ -42,6 +42,7 @@ class Transaction(Overlay):
 
     __slots__ = (
         "_mark",
+        "deleted_nodes",
         "ended_sessions",
         "index",
         "now_ms",
@@ -66,6 +67,8 @@ class Transaction(Overlay):
         self.status_changes: list[tuple[str, str]] = []
         #: The ids of the sessions that the current command ended, for `after_command`.
         self.ended_sessions: list[str] = []
+        #: The names of the nodes that it deleted, likewise.
+        self.deleted_nodes: list[str] = []
         self._mark = 0
 
     def begin(self, index: int, now_ms: int) -> None:
@@ -73,13 +76,13 @@ class Transaction(Overlay):
         self.index = index
         self.now_ms = now_ms
         self.released = self.trees_deleted = 0
-        self.status_changes, self.ended_sessions = [], []
+        self.status_changes, self.ended_sessions, self.deleted_nodes = [], [], []
         self._mark = len(self.touched)
 
     def undo(self) -> None:
         self.rollback()
         del self.touched[self._mark :]
-        self.status_changes, self.ended_sessions = [], []
+        self.status_changes, self.ended_sessions, self.deleted_nodes = [], [], []
 
     def touch(self, *topics: Topic) -> None:
         self.touched.extend(topics)
@@ -189,6 +192,26 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults
         raise NotImplementedError
 
 
+class AgentRequest(Command, frozen=True, kw_only=True):
+    """A command that stores something for the agent of `node` to read in its next full sync.
+
+    Once it is applied, the leader asks that agent by gossip to sync soon.
+    """
+
+    node: str
+
+
+class CommandObserver:
+    """Keeps something in memory about the commands that one server has applied.
+
+    Each state machine creates one object of each subclass in its schema. It is not replicated.
+    """
+
+    def observe(self, tx: Transaction) -> None:
+        """Called after each command that was not refused. It must not change `tx`."""
+        raise NotImplementedError
+
+
 class Refused(msgspec.Struct, frozen=True, tag=True):
     """The reason why a command was refused. It is the same on every server.
 
@@ -216,6 +239,10 @@ class Query(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=T
     tells_consistency: ClassVar[bool] = False
     #: The topics, if they are the same for all arguments. Empty for a query that never blocks.
     waits_for: ClassVar[tuple[Topic, ...]] = ()
+    #: Whether a blocking read also runs again when the rights of its token change.
+    wakes_on_new_rights: ClassVar[bool] = False
+    #: Seconds that a server holds the query while there is no leader; None = as configured.
+    hold_s: ClassVar[float | None] = None
     #: Whether the index of its topics (`registry.state.subjects`) replaces that of `run`.
     uses_subject_index: ClassVar[bool] = False
 

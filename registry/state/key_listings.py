@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
-from itertools import islice
-from typing import Final
 
 import msgspec
 
@@ -13,7 +11,7 @@ from registry.state.access import (
     any_token,
     unfiltered,
 )
-from registry.state.base import Listing, Query, Rows
+from registry.state.base import Listing, Rows
 from registry.state.kv import ENTRIES, KvPair, decode_entry, list_entries, prefix_index, table_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
@@ -148,25 +146,3 @@ class KvKeys(Listing, tag="kv-keys", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)
-
-
-#: Counting more keys takes too long.
-COUNTED_MAX: Final = 10_000
-
-
-class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
-    """The number of keys, at most `COUNTED_MAX`."""
-
-    waits_for = (kv_prefix_topic(b""),)
-
-    authorize = any_token
-    visible = unfiltered
-
-    def run(self, reader: Reader) -> tuple[int, int]:
-        return self.run_as(ALL_RIGHTS, reader)
-
-    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, int]:
-        rows = rows_under(reader, ENTRIES)
-        if not rights.allows_all("key", "read"):
-            rows = (row for row in rows if rights.allows("key", row[0], "read"))
-        return table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))

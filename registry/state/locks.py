@@ -18,14 +18,12 @@ from registry.state import kv
 from registry.state.access import (
     any_token,
     needs,
-    rows_where,
     unfiltered,
 )
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.kv import KvEntry, KvValue, SecretValue
-from registry.state.memory_query import MemoryQuery, StateMemory
 from registry.state.sessions import find_session
-from registry.state.topics import Topic, kv_topic
+from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.bounds import Unsigned
 from registry.values.quote import quote
@@ -149,21 +147,3 @@ class HeldLocks(Query, tag="kv-held-locks", frozen=True, kw_only=True):
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv.session_locks_topic(self.session) if self.session else kv.LOCKS_TOPIC,)
-
-
-class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
-    """The keys that a session holds and blocking reads wait for, with the number of these reads.
-
-    Clients wait for a lock with blocking reads, and so do holders to notice its loss. The answering
-    server knows only its own blocking reads.
-    """
-
-    session: str
-
-    authorize = any_token
-    visible = rows_where(lambda rights, row: rights.allows("key", row[0], "read"))
-
-    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
-        keys = kv.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)
-        count_of = memory.topics.count
-        return 0, [(key, count) for key in keys if (count := count_of(kv_topic(key)))]

@@ -28,10 +28,8 @@ from registry.state import (
     operator,
     plugin_store,
     recent_queries,
-    search,
     sessions,
     sinks,
-    times,
     txn,
 )
 from registry.state.acl import grants, replicas, setup
@@ -48,15 +46,13 @@ from registry.state.backup.restore import (
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.bounds import bounds_decoder
 from registry.state.catalog import commands as catalog_commands
-from registry.state.catalog import coordinates, flapping, health, orders, summaries
+from registry.state.catalog import coordinates, health, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
-from registry.state.catalog.status_changes import StatusChanges
 from registry.state.changes import ChangeJournal
 from registry.state.recent import RecentChanges
 from registry.state.schema import Schema
 from registry.state.subjects import note_subjects
-from registry.state.times import GAP_MS, note_time
 from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
@@ -80,14 +76,10 @@ SCHEMA: Final = Schema(
     coordinates,
     operator,
     authority,
-    orders,
-    flapping,
     recent_queries,
     restore,
-    search,
     sinks,
     plugin_store,
-    times,
     grants,
     setup,
     replicas,
@@ -224,13 +216,9 @@ class StateMachine:
         self.restores = Restores(store)
         self._applied_index = _applied_index(store)
         self._indexes = last_indexes(store)
-        #: The last time in `registry.state.times`, which saves a read for each command. None after
-        #: the state was replaced.
-        self._noted_ms: int | None = None
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
-        #: The times of recent status changes of checks.
-        self.status_changes = StatusChanges()
+        self.observers = {kind: kind() for kind in SCHEMA.observers}
         #: The change journal for change sinks. None while there are no sinks.
         self.journal: ChangeJournal | None = None
 
@@ -325,11 +313,9 @@ class StateMachine:
         if type(result) is Refused:
             tx.undo()
             return result
-        if self._noted_ms is None or abs(tx.now_ms - self._noted_ms) >= GAP_MS:
-            self._noted_ms = note_time(tx)
         note_subjects(tx)
-        if tx.status_changes:
-            self.status_changes.note(tx.status_changes, tx.now_ms)
+        for observer in self.observers.values():
+            observer.observe(tx)
         if self.journal is not None:
             self.journal.note(tx.index, tx, command.origin)
         return result
@@ -397,7 +383,6 @@ class StateMachine:
         """Update this object after the state in the store was replaced."""
         self._applied_index = _applied_index(self._store)
         self._indexes = last_indexes(self._store)
-        self._noted_ms = None
         self.generation += 1
         if self.journal is not None:
             self.journal.state_replaced(self.index)

@@ -6,8 +6,7 @@ from typing import Any, Protocol
 
 from registry.acl.rights import Rights
 from registry.state.access import validate_declared
-from registry.state.base import Query
-from registry.state.catalog.status_changes import StatusChanges
+from registry.state.base import CommandObserver, Query
 from registry.state.recent import RecentChanges
 from registry.state.topics import TopicHub
 from registry.storage.store import Reader
@@ -17,7 +16,8 @@ class StateMemory(Protocol):
     """The attributes of `StateMachine` that these queries read."""
 
     recent: RecentChanges
-    status_changes: StatusChanges
+    #: The one object of each `CommandObserver` type.
+    observers: dict[type[CommandObserver], Any]
     topics: TopicHub
 
     @property

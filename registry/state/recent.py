@@ -6,7 +6,7 @@ thousand times uses one row, so the table stays small. All servers have the same
 can continue with any of them.
 
 The table starts when the server starts, and drops the oldest rows when it is full. If the client's
-index is older than the table, the client must read everything again. The queries are in
+index is older than the table, the client must read everything again. The query is in
 `recent_queries`.
 """
 

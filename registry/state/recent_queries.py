@@ -1,8 +1,8 @@
-"""The queries about recent changes, which `registry.state.recent` remembers."""
+"""The query about recent changes, which `registry.state.recent` remembers."""
 
 from __future__ import annotations
 
-from itertools import compress, islice
+from itertools import compress
 from typing import Final
 
 import msgspec
@@ -21,7 +21,7 @@ from registry.state.catalog.records import (
 )
 from registry.state.kv import LOCKS_TOPIC
 from registry.state.memory_query import MemoryQuery, StateMemory
-from registry.state.recent import LEADERSHIP, TOPIC_KINDS, Followed, LastChange
+from registry.state.recent import LEADERSHIP, TOPIC_KINDS, Followed
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
 from registry.storage.store import Reader
 
@@ -45,6 +45,9 @@ class ChangedAfter(MemoryQuery, tag="changed-after", frozen=True, kw_only=True):
     index: int
     cluster_id: str = ""  # the cluster of `index`; "" if unknown
     parts: tuple[Followed, ...]
+
+    wakes_on_new_rights = True  # other rights show another state
+    hold_s = 3.0  # the client shows the state to a user, and should soon say that it may be old
 
     authorize = any_token
     visible = unfiltered
@@ -95,7 +98,7 @@ def _readable(
         return names
     if part.kind == "locks" or len(names) > _CHECKED_MAX:  # released locks leave no key to check
         return None
-    verdicts = [_may_read(rights, reader, resource, name) for name in names]
+    verdicts = [may_read_item(rights, reader, resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
     if part.name:  # the client has sent this name
@@ -103,7 +106,7 @@ def _readable(
     return None
 
 
-def _may_read(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
+def may_read_item(rights: Rights, reader: Reader, resource: str, name: bytes) -> bool | None:
     """None for a deleted node or service: rules go by its spelling, which is no longer known."""
     if resource == "key" or rights.reads_all(resource):
         return rights.allows(resource, name, "read")
@@ -127,32 +130,3 @@ def _topics_of(part: Followed) -> tuple[Topic, ...]:
     if part.kind == "locks":
         return (LOCKS_TOPIC,)
     return tuple(map(table_topic, ("nodes", "services", "checks")))
-
-
-#: The highest number of changes in one answer.
-LATEST_MAX: Final = 1000
-
-
-class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
-    """The last changes, latest first. Only changes since the answering server started are known."""
-
-    waits_for = (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))
-
-    limit: int
-
-    authorize = any_token
-    visible = unfiltered
-
-    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[LastChange]]:
-        return self.find_as(ALL_RIGHTS, memory, cluster_id)
-
-    def find_as(
-        self, rights: Rights, memory: StateMemory, cluster_id: str
-    ) -> tuple[int, list[LastChange]]:
-        readable = (
-            each
-            for each in islice(memory.recent.latest(), LATEST_MAX)
-            if _may_read(rights, memory.reader, each.kind, each.name)
-        )
-        found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
-        return max((change.index for change in found), default=0), found

@@ -15,7 +15,7 @@ from typing import Any, Union
 import msgspec
 
 from registry.state.access.rechecked import Rechecked
-from registry.state.base import Command, Query, Transaction
+from registry.state.base import Command, CommandObserver, Query, Transaction
 
 
 class Schema:
@@ -27,6 +27,7 @@ class Schema:
         self.queries: tuple[type[Query], ...] = ()
         #: The functions `after_command` of the modules. They run inside `apply`, in this order.
         self.listeners: tuple[Callable[[Transaction], None], ...] = ()
+        self.observers: tuple[type[CommandObserver], ...] = ()
         self.add(*modules)
 
     def add(self, *modules: ModuleType) -> None:
@@ -35,12 +36,13 @@ class Schema:
         if not new:
             return
         self.modules += new
-        commands = _subclasses(Command, self.modules)
+        commands = _tagged(Command, self.modules)
         self.commands = tuple(sorted((*commands, Rechecked.for_decoding(commands)), key=_tag))
-        self.queries = tuple(sorted(_subclasses(Query, self.modules), key=_tag))
+        self.queries = tuple(sorted(_tagged(Query, self.modules), key=_tag))
         self.listeners += tuple(
             each.after_command for each in new if hasattr(each, "after_command")
         )
+        self.observers = tuple(_subclasses(CommandObserver, self.modules))
         for decoder in ("command_decoder", "query_decoder"):
             vars(self).pop(decoder, None)
 
@@ -62,8 +64,13 @@ def _subclasses(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[A
         for module in modules
         for kind in vars(module).values()
         if isinstance(kind, type) and issubclass(kind, base) and kind.__module__ == module.__name__
-        if _tag(kind) != kind.__name__  # a base class has no tag of its own
+        if kind is not base
     ]
+
+
+def _tagged(base: type[Any], modules: tuple[ModuleType, ...]) -> list[type[Any]]:
+    # A base class has no tag of its own.
+    return [kind for kind in _subclasses(base, modules) if _tag(kind) != kind.__name__]
 
 
 def _tag(kind: type[msgspec.Struct]) -> str:

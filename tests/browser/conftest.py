@@ -19,7 +19,7 @@ from playwright.sync_api import (
     sync_playwright,
 )
 
-from registry.http.ui.files import BUILT
+from registry.features.console.files import BUILT
 from registry.testing.process import AgentProcess
 from support import shop
 

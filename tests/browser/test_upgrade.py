@@ -8,7 +8,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page, expect
 
-from registry.http.ui.files import BUILT
+from registry.features.console.files import BUILT
 from registry.testing.process import AgentProcess
 
 #: More than the age up to which a page counts as new.

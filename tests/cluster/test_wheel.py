@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from registry.http.ui.files import BUILT, POLICY
+from registry.features.console.files import BUILT, POLICY
 from registry.testing.process import AgentProcess
 from support.packages import REPOSITORY, copy_registry, install_from
 

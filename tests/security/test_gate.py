@@ -247,7 +247,7 @@ async def test_a_stream_follows_the_rights_of_its_token(server: Guarded) -> None
     assert "acl not found" in seen[issued.secret][-1]
 
 
-async def test_orders_to_agents_need_write(server: Guarded) -> None:
+async def test_actions_for_agents_need_write(server: Guarded) -> None:
     await server.ok("PUT agent/service/register", body={"Name": "local"})
     await until(lambda: server.ok("GET catalog/service/local"))
     token = await server.token(node=":read", service=":read")

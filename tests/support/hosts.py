@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
 from registry.server.build import build_server
@@ -23,6 +24,7 @@ from registry.server.settings import ServerSettings
 from registry.server.skipping import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.store import Store
+from registry.testing.serving import builtin_plugins
 from registry.values.gossip_keys import PoolKeys
 from registry.values.members import Member
 from registry.values.recorder import NullRecorder
@@ -50,7 +52,7 @@ class FakeGossip:
     def wan(self) -> None: ...
     def fire(self, name: str, payload: bytes) -> None: ...
     def announce_leader(self) -> None: ...
-    def announce_order(self, node: str) -> None: ...
+    def request_sync(self, node: str) -> None: ...
 
 
 def attach(server: Server, pool: MemberPool) -> None:
@@ -109,6 +111,8 @@ def server_without_agent(
         replication_token=str,
         observer=None,
     )
-    return build_server(
-        settings, store, StateMachine(store, report=log_failure), replace(host, **of_host), rng=rng
+    machine = StateMachine(store, report=log_failure)
+    caches = builtin_plugins().from_features(
+        "registry_query_caches", config=AgentConfig(), machine=machine
     )
+    return build_server(settings, store, machine, replace(host, **of_host), caches=caches, rng=rng)

@@ -45,7 +45,7 @@ def make_local(
 def make_sync(local: LocalState, backend: Any, **options: Any) -> AntiEntropy:
     alone: dict[str, Any] = {
         "cluster_size": lambda: 1,
-        "orders": None,
+        "steps": (),
         "announce": lambda _: None,
         "has_caught_up": asyncio.Event(),
     }

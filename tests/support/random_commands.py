@@ -14,6 +14,16 @@ from typing import Any, Final
 
 import msgspec
 
+from registry.features.console.state.agent_actions import (
+    BEGIN_MAINTENANCE,
+    END_MAINTENANCE,
+    FILE,
+    REMOVE,
+    FinishActions,
+    RegistrationSource,
+    ReportSources,
+    RequestAction,
+)
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
 from registry.features.queries.definitions import (
     PREFIX_TEMPLATE,
@@ -25,17 +35,8 @@ from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuer
 from registry.state.access.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import Command
-from registry.state.catalog.commands import Deregister, DeregisterMember, GiveOrder, Register
+from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
-from registry.state.catalog.orders import (
-    BEGIN_MAINTENANCE,
-    END_MAINTENANCE,
-    FILE,
-    REMOVE,
-    EndOrders,
-    RegistrationSource,
-    ReportSources,
-)
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity, TrustPrimary
 from registry.state.kv import (
@@ -293,13 +294,13 @@ class RandomCommands:
     def advance_sink(self) -> Command:
         return AdvanceSink(name="sink", cursor=Cursor(self._index, 0))
 
-    def give_order(self) -> Command:
+    def request_action(self) -> Command:
         kind = self._one(REMOVE, BEGIN_MAINTENANCE, END_MAINTENANCE)
-        return GiveOrder(node=self._one(*NODES), service_id=self._one(*SERVICE_IDS), kind=kind)
+        return RequestAction(node=self._one(*NODES), service_id=self._one(*SERVICE_IDS), kind=kind)
 
-    def end_orders(self) -> Command:
+    def finish_actions(self) -> Command:
         recent = range(max(0, self._index - 40), self._index)
-        return EndOrders(node=self._one(*NODES), indexes=tuple(recent))
+        return FinishActions(node=self._one(*NODES), indexes=tuple(recent))
 
     def tell_sources(self) -> Command:
         source = RegistrationSource(FILE, self._one("a.json", "b.json"))
@@ -357,8 +358,8 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.create_authority: 1,
     RandomCommands.advance_sink: 1,
     RandomCommands.write_store: 2,
-    RandomCommands.give_order: 2,
-    RandomCommands.end_orders: 1,
+    RandomCommands.request_action: 2,
+    RandomCommands.finish_actions: 1,
     RandomCommands.tell_sources: 1,
     RandomCommands.transaction: 10,
 }

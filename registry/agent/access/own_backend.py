@@ -1,4 +1,4 @@
-"""The backend for the agent's own reads and writes: its node, its coordinate and its orders."""
+"""The backend for the agent's own reads and writes: those of its syncs, and its coordinate."""
 
 from __future__ import annotations
 

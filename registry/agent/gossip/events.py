@@ -33,8 +33,8 @@ PREFIX = "consul:event:"
 #: Sent by each new leader, with the name of its node: agents then compare with the catalog.
 NEW_LEADER = "consul:new-leader"
 
-#: Sent by the leader, with the name of a node that has an order (`registry.agent.local.orders`).
-ORDER = "registry:order"
+#: Sent by the leader, with the name of a node whose agent should run a full sync soon.
+SYNC = "registry:sync"
 
 #: Longest wait for an agent's own event. It arrives in the next turns of the event loop, unless the
 #: pool is stopping.

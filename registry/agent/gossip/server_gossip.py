@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from registry.agent.gossip.events import ORDER, PREFIX
+from registry.agent.gossip.events import PREFIX, SYNC
 from registry.agent.gossip.pools import Pools
 from registry.server.datacenters import WanPool
 from registry.server.rpc.calls import KeysCall
@@ -40,9 +40,9 @@ class ServerGossip:
         if self._pools.has_started:
             self._pools.tell_new_leader(self._own.name)
 
-    def announce_order(self, node: str) -> None:
+    def request_sync(self, node: str) -> None:
         if self._pools.has_started:
-            self._pools.lan.user_event(ORDER, node.encode())
+            self._pools.lan.user_event(SYNC, node.encode())
 
     async def change_keys(self, call: KeysCall) -> list[PoolKeys]:
         return await self._pools.change_keys(call) if self._pools.has_started else []

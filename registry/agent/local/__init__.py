@@ -15,7 +15,6 @@ after a restart.
     sourced       follows the lists of the plugins' service sources
     reaper        removes services that stay critical
     anti_entropy  writes the records to the catalog
-    orders        executes what operators requested on other agents
 
 `registry.agent.checks.scheduler` runs the checks.
 

@@ -26,11 +26,10 @@ import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from registry.agent.local.orders import Orders
 from registry.agent.local.records import LocalCheck, LocalService
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
@@ -85,6 +84,16 @@ def scale_factor(nodes: int) -> int:
     return math.ceil(math.log2(nodes) - math.log2(UNSCALED_NODES)) + 1
 
 
+class SyncStep(Protocol):
+    """Work that a feature adds to each full sync. A `RegistryError` fails the sync."""
+
+    async def before_sync(self) -> None:
+        """Runs before the comparison, so that the sync includes its changes of local records."""
+
+    async def after_sync(self) -> None:
+        """Runs when the catalog has the local records."""
+
+
 class AntiEntropy:
     """Keeps the catalog equal to the local state.
 
@@ -93,7 +102,7 @@ class AntiEntropy:
         backend: reads and writes the catalog.
         cluster_size: returns the current number of nodes in the pool.
         announce: tells the leader whether the catalog may show failed checks as healthy.
-        orders: requests that operators made for this agent on other agents.
+        steps: what features add to each full sync.
 
     Use: `await run()` in a task. `sync_changes` may be awaited from anywhere.
     """
@@ -105,7 +114,7 @@ class AntiEntropy:
         node_id: str,
         *,
         cluster_size: Callable[[], int],
-        orders: Orders | None,
+        steps: Sequence[SyncStep],
         announce: Callable[[bool], None],
         has_caught_up: asyncio.Event,
     ) -> None:
@@ -113,7 +122,7 @@ class AntiEntropy:
         self._backend = backend
         self._node = node_registration(local.config, node_id)
         self._cluster_size = cluster_size
-        self._orders = orders
+        self._steps = steps
         self._clock, self._chance, self._wakeup = local.clock, local.chance, local.sync_wanted
         self._syncing = asyncio.Lock()
         self._is_stopped = False
@@ -159,7 +168,7 @@ class AntiEntropy:
         self._sync_fully_by(self._clock.monotonic())
 
     def trigger_full_soon(self) -> None:
-        """Run a full sync soon, because gossip announced an order for this node.
+        """Run a full sync soon, because the leader has asked for it by gossip.
 
         Any member can send this hint as often as it likes, so a full sync starts at the earliest
         `HINT_INTERVAL_S` after the one before.
@@ -267,14 +276,14 @@ class AntiEntropy:
             longer_s = min(2 * self._after_denial_s, AFTER_DENIAL_S_MAX)
             self._after_denial_s = longer_s if self._denied else AFTER_DENIAL_S
             self._denied.clear()
-            if self._orders is not None:
+            for step in self._steps:
                 with self._unless_denied("node", self._node.node):
-                    await self._orders.execute_all()  # first, so that removed services stay removed
+                    await step.before_sync()
             await self._compare()
             await self._write_marked()
-            if self._orders is not None:
+            for step in self._steps:
                 with self._unless_denied("node", self._node.node):
-                    await self._orders.store_sources()
+                    await step.after_sync()
 
     @contextmanager
     def _unless_denied(self, kind: str, name: str) -> Iterator[None]:

@@ -7,7 +7,7 @@ of the query's topics changes. There is no polling: a sleeping read is one waite
 from __future__ import annotations
 
 import asyncio
-from functools import cached_property
+from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -22,20 +22,15 @@ from registry.server.access.mixed import OtherGates
 from registry.server.consensus import Consensus
 from registry.server.reading.kept_lists import KeptLists
 from registry.server.reading.long_reads import FirstSlice, TakesLong, answer_on_snapshot
-from registry.server.reading.searches import Searches
-from registry.server.reading.summaries import Summaries
+from registry.server.reading.query_cache import QueryCache
 from registry.single_flight import SingleFlight
-from registry.state.access.catalog import reads_whole_catalog
 from registry.state.acl.grants import RIGHTS_TOPIC, ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.records import shows_checks
-from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
 from registry.state.pages import Pages
 from registry.state.recent import LEADERSHIP
-from registry.state.recent_queries import ChangedAfter
-from registry.state.search import KvSearch
 from registry.state.subjects import subject_index
 from registry.state.topics import Waiter
 from registry.tasks import is_set_within
@@ -64,6 +59,7 @@ class Reads:
         access: Gate | None,
         other_gates: OtherGates | None,
         has_own_checks: asyncio.Event | None,
+        caches: Iterable[QueryCache] = (),
     ) -> None:
         """`access` is None while access control is off. Only then `other_gates` matters.
 
@@ -75,7 +71,7 @@ class Reads:
         self._machine = machine
         self._first_slice = FirstSlice(machine.reader)
         self._lists = KeptLists(machine)
-        self.summaries = Summaries(machine)
+        self._caches = {cache.kind: cache for cache in caches}
         self._woken = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
@@ -84,11 +80,6 @@ class Reads:
         #: The number of sleeping reads, for the metric `rpc.queries_blocking`.
         self.blocking = 0
         self._has_own_checks = has_own_checks
-
-    @cached_property
-    def _searches(self) -> Searches:
-        """Created by the first search, because it follows every write from then on."""
-        return Searches(self._machine)
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
         """Answer `query`; with `options.min_index`, sleep until the index is above it.
@@ -156,7 +147,7 @@ class Reads:
         with self._machine.topics.waiting((*data.topics, RIGHTS_TOPIC)) as either:
             while not data.event.is_set() and now_s() < deadline:
                 clearance = access.admit(query, token)
-                if clearance is not first and isinstance(query, ChangedAfter):
+                if clearance is not first and query.wakes_on_new_rights:
                     return
                 either.event.clear()
                 left_s = min(deadline - now_s(), clearance.left_s(), access.recheck_s)
@@ -218,15 +209,11 @@ class Reads:
             # Other rights show another state, so a client that follows changes has to start again.
             view_id = self._consensus.cluster_id + clearance.fingerprint()
             return query.find_as(rights, self._machine, view_id)
-        if isinstance(query, KvSearch):
-            return await self._searches.find(query, rights or ALL_RIGHTS)
-        if (
-            isinstance(query, SumUpServices)
-            and not query.name
-            and reads_whole_catalog(rights or ALL_RIGHTS)
-        ):
-            index, pages = await self.summaries.find()
-            return index, pages if options.takes_pages else list(pages.rows())
+        cache = self._caches.get(type(query))
+        if cache is not None and cache.covers(query, rights or ALL_RIGHTS):
+            index, value = await cache.find(query, rights or ALL_RIGHTS)
+            needs_list = isinstance(value, Pages) and not options.takes_pages
+            return index, list(value.rows()) if needs_list else value
         self._first_slice.begin()
         try:
             if options.takes_pages and (kept := self._lists.run(query, rights, self._first_slice)):

@@ -37,7 +37,7 @@ from registry.state.access.catalog import (
     validate_service_write,
 )
 from registry.state.base import Command, Refused, Transaction
-from registry.state.catalog import coordinates, orders
+from registry.state.catalog import coordinates
 from registry.state.catalog.records import (
     CHECKS,
     CHECKS_BY_SERVICE,
@@ -241,37 +241,6 @@ class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True,
         return True
 
 
-class GiveOrder(Command, tag="order-give", frozen=True, kw_only=True):
-    """Store an order for the agent of a node.
-
-    Returns its index, or `Refused` if the node or service does not exist. A service to remove is
-    deleted from the catalog immediately.
-    """
-
-    node: str
-    service_id: str = ""
-    kind: str
-    reason: str = ""
-
-    is_contested = True
-    has_size_limits = False
-
-    def authorize(self, rights: Rights, reader: Reader) -> None:
-        validate_owner_write(rights, reader, self.node, self.service_id)
-
-    def apply(self, tx: Transaction) -> int | Refused:
-        node = get_node(tx, self.node)
-        if node is None:
-            return Refused(f"there is no node {self.node}", "not-found")
-        if self.service_id and get_service(tx, self.node, self.service_id) is None:
-            reason = f"there is no service with the id {self.service_id} on {node.node}"
-            return Refused(reason, "not-found")
-        orders.store_order(tx, node.node, self.service_id, self.kind, self.reason)
-        if self.kind == orders.REMOVE:
-            delete_service(tx, self.node, self.service_id)
-        return tx.index
-
-
 # Validation and defaults
 
 
@@ -387,7 +356,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
     for check in list(checks_of_node(tx, name)):
         delete_check(tx, name, check.check_id)
     coordinates.delete_coordinates(tx, name)
-    orders.delete_sources(tx, name)
+    tx.deleted_nodes.append(name)
     if node.id:
         NODE_IDS.delete(tx, fold(node.id))
         tx.touch(node_ids_topic(node.id))

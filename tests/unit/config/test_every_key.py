@@ -263,7 +263,7 @@ SHOWN_BY = {
     "unit/http/endpoints/test_kv.py::test_a_value_over_the_limit_is_rejected_before_it_is_read": (
         "limits.kv_max_value_size"
     ),
-    "unit/http/test_panels.py::test_panels_are_under_the_path_of_the_ui": (
+    "unit/features/console/test_panels.py::test_panels_are_under_the_path_of_the_ui": (
         "ui_config.content_path ui_config.dir"
     ),
     "unit/http/test_params.py::test_discovery_may_be_stale_by_configuration": (

@@ -88,6 +88,7 @@ async def test_an_agent_does_not_start_without_its_audit_log(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("feature", "key", "value"),
     [
+        ("console", "ui_config.dir", 'ui_config { dir = "/srv/ui" }'),
         ("dns", "ports.dns", "ports { dns = 8600 }"),
         ("dns", "addresses.dns", 'addresses { dns = "127.0.0.1" }'),
         ("dns", "recursors", 'recursors = ["192.0.2.1"]'),
@@ -102,3 +103,10 @@ def test_a_key_that_asks_for_a_disabled_feature_is_reported(
     assert warning.endswith(f'without effect: {key}: plugins.disable has "{feature}"')
     assert not load_config(["-dev", disable]).warnings
     assert not load_config(["-dev", f"-hcl={value}"]).warnings
+
+
+def test_asking_for_the_ui_without_the_console_is_reported() -> None:
+    disable = '-hcl=plugins { disable = ["console"] }'
+    loaded = load_config(["-ui", "-data-dir=/srv/data", "-bind=127.0.0.1", disable])
+    (warning,) = loaded.warnings
+    assert warning.endswith('without effect: ui_config.enabled: plugins.disable has "console"')

@@ -11,18 +11,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from registry.errors import OutOfRange, RegistryError
+from registry.features.console.state.flapping import FlappingChecks
+from registry.features.console.state.overview import LastChanges, LockWaits
 from registry.features.mesh.entries import GatewayServices, IngressHealth, ListConfigEntries
 from registry.features.queries.state import ExplainQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import ListCoordinates
-from registry.state.catalog.flapping import FlappingChecks
 from registry.state.catalog.health import AllHealth, ChecksInState, NodeHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvSet
-from registry.state.locks import LockWaits
 from registry.state.machine import (
     SCHEMA,
     StateMachine,
@@ -32,7 +32,7 @@ from registry.state.machine import (
     encode_query,
 )
 from registry.state.operator import GetAutopilot
-from registry.state.recent_queries import ChangedAfter, LastChanges
+from registry.state.recent_queries import ChangedAfter
 from registry.state.results import decode_result, encode_result
 from registry.state.sessions import SessionList, SessionsWithTtl
 from registry.storage.memory import MemoryStore

@@ -21,6 +21,11 @@ import msgspec
 import pytest
 
 from registry.features.acl.state import explaining, legacy, login, policies, tokens
+from registry.features.console.state.agent_actions import ActionsOfNode
+from registry.features.console.state.flapping import FlappingChecks
+from registry.features.console.state.overview import KvCount, LastChanges, LockWaits
+from registry.features.console.state.search import KvSearch
+from registry.features.console.state.times import ChangeTimes
 from registry.features.dns.names_below import HasNamesBelow
 from registry.features.mesh.entries import (
     GatewayHealth,
@@ -45,7 +50,6 @@ from registry.state.acl import grants, replicas
 from registry.state.authority import GetAuthorityCertificate
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
-from registry.state.catalog.flapping import FlappingChecks
 from registry.state.catalog.health import (
     AllHealth,
     ChecksInState,
@@ -54,7 +58,6 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.orders import OrdersOfNode
 from registry.state.catalog.queries import (
     CountUsage,
     FindAddress,
@@ -66,17 +69,15 @@ from registry.state.catalog.queries import (
 )
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
-from registry.state.key_listings import KvCount, KvKeys, KvList
+from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvReap
-from registry.state.locks import HeldLocks, LockWaits
+from registry.state.locks import HeldLocks
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.operator import GetAutopilot
 from registry.state.plugin_store import StoreGet, StoreList
-from registry.state.recent_queries import ChangedAfter, LastChanges
-from registry.state.search import KvSearch
+from registry.state.recent_queries import ChangedAfter
 from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, SessionsWithTtl
 from registry.state.subjects import subject_index
-from registry.state.times import ChangeTimes
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
 from registry.values.acl import AclLink
@@ -117,7 +118,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     KvList: asked(KvList, prefix=(*PREFIXES, b"a/b/c/d")),
     KvKeys: asked(KvKeys, prefix=PREFIXES, separator=(b"", b"/")),
     KvSearch: asked(KvSearch, text=("a", "1"), prefix=PREFIXES, limit=(1, 100)),
-    OrdersOfNode: asked(OrdersOfNode, node=NODES[1:]),
+    ActionsOfNode: asked(ActionsOfNode, node=NODES[1:]),
     KvCount: asked(KvCount),
     HeldLocks: asked(HeldLocks, session=("", *(session_id(number) for number in range(1, 5)))),
     SessionInfo: asked(SessionInfo, id=[session_id(number) for number in range(1, 5)]),

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from registry.features.console.endpoints import catalog as internal_ui
 from registry.features.mesh import entry_endpoints, gateway_endpoints
 from registry.http.endpoints import catalog, coordinate, health
-from registry.http.ui import catalog as internal_ui
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import make_facade
 

@@ -12,6 +12,13 @@ from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
 from registry.features.acl.state.policies import SetRole
 from registry.features.acl.state.tokens import LIFETIME_NS_MIN, CreateToken
+from registry.features.console.state.agent_actions import (
+    BEGIN_MAINTENANCE,
+    FILE,
+    RegistrationSource,
+    ReportSources,
+    RequestAction,
+)
 from registry.features.mesh.entries import SetConfigEntry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery, Template
 from registry.features.queries.state import CreateQuery, ExecuteQuery, ListQueries
@@ -22,7 +29,7 @@ from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.backup.dump import Pair
 from registry.state.backup.rows import INDEX_MAX, OBSOLETE_TABLES, BadRow, RowReader
 from registry.state.base import Command, Query, Refused
-from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.coordinates import ListCoordinates, NodeCoordinate, UpdateCoordinates
 from registry.state.catalog.health import (
     AllHealth,
@@ -32,7 +39,6 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.orders import BEGIN_MAINTENANCE, FILE, RegistrationSource, ReportSources
 from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
@@ -101,7 +107,7 @@ def full() -> Replica:
         ),
         SetConfigEntry(kind="service-defaults", name="web", settings={"Protocol": "http"}),
         SetAutopilot(settings=AutopilotSettings()),
-        GiveOrder(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
+        RequestAction(node="n", service_id="web-1", kind=BEGIN_MAINTENANCE),
         ReportSources(node="n", services={"web-1": RegistrationSource(FILE, "web.json")}),
         UpdateCoordinates(updates=(NodeCoordinate(node="n", coord=Coordinate()),)),
         CreateAuthority(authority=AgentAuthority(certificate="c", key="k")),

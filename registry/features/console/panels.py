@@ -17,12 +17,12 @@ from registry.agent.facade import AgentFacade
 from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import RegistryError
+from registry.features.console import panel_frame, panel_page
+from registry.features.console.panel_page import PanelObject
 from registry.hooks import PanelRequest
 from registry.http import subjects
 from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError, Routes
 from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
-from registry.http.ui import panel_frame, panel_page
-from registry.http.ui.panel_page import PanelObject
 from registry.plugins.guards import GuardedPanel
 
 routes = Routes()

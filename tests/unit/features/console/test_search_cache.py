@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from registry.server.reading import searches
-from registry.server.reading.searches import Searches
+from registry.features.console import search_cache
+from registry.features.console.search_cache import SearchCache
+from registry.features.console.state.search import UNREAD, KvSearch
 from registry.state.base import ReadOptions
 from registry.state.kv import KvDelete, KvSet
-from registry.state.search import UNREAD, KvSearch
 from support.servers import LocalCluster, cluster_of
 from support.state import Replica
 from support.waiting import until
@@ -38,7 +38,7 @@ async def test_every_server_finds_new_values(cluster: LocalCluster) -> None:
 async def test_a_cancelled_search_does_not_disturb_the_next_one() -> None:
     replica = Replica()
     replica.apply_all([KvSet(key=b"k%05d" % number) for number in range(3000)])
-    finder = Searches(replica.machine)
+    finder = SearchCache(replica.machine)
     async with asyncio.TaskGroup() as group:
         for _ in range(20):
             search = group.create_task(finder.find(KvSearch(text="k02999")))
@@ -53,10 +53,10 @@ async def test_a_cancelled_search_does_not_disturb_the_next_one() -> None:
 async def test_the_text_is_dropped_after_a_time_without_searches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(searches, "KEPT_S", 0.0)
+    monkeypatch.setattr(search_cache, "KEPT_S", 0.0)
     replica = Replica()
     replica.apply(KvSet(key=b"a"))
-    finder = Searches(replica.machine)
+    finder = SearchCache(replica.machine)
     await finder.find(KvSearch(text="a"))
     await until(lambda: finder._known == (0, UNREAD))
     replica.apply(KvSet(key=b"a2"))
@@ -68,7 +68,7 @@ async def test_a_restored_state_is_searched_from_the_beginning() -> None:
     replica, other = Replica(), Replica()
     replica.apply(KvSet(key=b"old"))
     other.apply(KvSet(key=b"new"))
-    finder = Searches(replica.machine)
+    finder = SearchCache(replica.machine)
     await finder.find(KvSearch(text="o"))
     replica.restore(other.dump())
     for text, keys in ("old", []), ("new", [b"new"]):
@@ -77,10 +77,10 @@ async def test_a_restored_state_is_searched_from_the_beginning() -> None:
 
 
 async def test_many_changes_drop_the_whole_text(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(searches, "CHANGES_MAX", 3)
+    monkeypatch.setattr(search_cache, "CHANGES_MAX", 3)
     replica = Replica()
     replica.apply(KvSet(key=b"a"))
-    finder = Searches(replica.machine)
+    finder = SearchCache(replica.machine)
     await finder.find(KvSearch(text="k"))
     replica.apply_all([KvSet(key=b"k%d" % number) for number in range(9)])
     assert not finder._changes
@@ -92,7 +92,7 @@ async def test_the_next_search_continues_a_cancelled_one() -> None:
     """Even if nothing has changed since."""
     replica = Replica()
     replica.apply_all([KvSet(key=b"k%05d" % number) for number in range(3000)])
-    finder = Searches(replica.machine)
+    finder = SearchCache(replica.machine)
     finder._known = (finder._batches, UNREAD)  # a possible state after the very first step
     await finder.find(KvSearch(text="k"))
     assert all(part.text is not None for part in finder._known[1])

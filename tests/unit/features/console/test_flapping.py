@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from registry.state.catalog import status_changes
+from registry.features.console.state import flapping
+from registry.features.console.state.flapping import (
+    CHANGES_MIN,
+    WINDOW_MS,
+    FlappingCheck,
+    FlappingChecks,
+)
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.flapping import FlappingCheck, FlappingChecks
-from registry.state.catalog.status_changes import CHANGES_MIN, WINDOW_MS
 from registry.state.txn import CheckOperation, KvOperation, Txn
 from registry.values.catalog import Check
 from support.state import START_MS, Replica
@@ -89,7 +93,7 @@ def test_a_deleted_check_is_not_listed() -> None:
 
 
 def test_the_number_of_remembered_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(status_changes, "CHECKS_MAX", 2)
+    monkeypatch.setattr(flapping, "CHECKS_MAX", 2)
     replica = Replica()
     for check_id in "abc":
         change_status(replica, check_id, 5, apart_ms=1)

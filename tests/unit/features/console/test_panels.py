@@ -16,7 +16,7 @@ import pytest
 from registry.config.values import AgentConfig, UiConfig
 from registry.hooks import PanelRequest, UiPanel, hookimpl
 from registry.plugins import Plugins, guards, record
-from registry.testing.serving import make_facade, serving
+from registry.testing.serving import builtin_plugins, make_facade, serving
 
 Client = httpx.AsyncClient
 
@@ -47,7 +47,7 @@ async def agent(**plugins: Any) -> AsyncIterator[tuple[Client, Plugins]]:
 
 @asynccontextmanager
 async def agent_of(config: AgentConfig, **named: Any) -> AsyncIterator[tuple[Client, Plugins]]:
-    plugins = Plugins()
+    plugins = builtin_plugins()
     for name, plugin in named.items():
         plugins.add(name, plugin)
     async with (

@@ -1,8 +1,8 @@
 """`/v1/internal/ui`: shows where instances come from, removes them, and switches maintenance mode.
 
-These endpoints work for the nodes of all agents: they store an order that the node's agent carries
-out (`registry.state.catalog.orders`). Nodes without an agent exist only in the catalog and are
-changed there.
+These endpoints work for the nodes of all agents: they store an action that the node's agent
+executes (`state.agent_actions`). Nodes without an agent exist only in the catalog and are changed
+there.
 """
 
 from __future__ import annotations
@@ -13,21 +13,26 @@ from typing import Final, Literal, TypedDict, cast
 
 from registry.agent.local.maintenance import maintenance_check, maintenance_id
 from registry.errors import NotFound
+from registry.features.console.state import agent_actions
+from registry.features.console.state.agent_actions import (
+    ActionsOfNode,
+    PendingActions,
+    RegistrationSource,
+    RequestAction,
+)
 from registry.http import subjects
 from registry.http.api import ApiRequest, HttpError, Routes
 from registry.http.operations import Parameter, Refusal
 from registry.http.params import DATACENTER, ENABLE, REASON
 from registry.http.targets import with_origin, write
 from registry.state.base import Command, ReadOptions
-from registry.state.catalog import orders
-from registry.state.catalog.commands import Deregister, GiveOrder, Register
+from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeHealth, NodeOverview
-from registry.state.catalog.orders import AgentOrders, OrdersOfNode, RegistrationSource
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 
 routes = Routes()
 
-#: How long a response waits for the agent to carry out an order, in seconds.
+#: How long a response waits for the agent to carry out an action, in seconds.
 DONE_S: Final = 3.0
 
 _NODE: Final = Parameter(
@@ -112,9 +117,9 @@ async def remove(request: ApiRequest) -> RemovedObject:
         await _write(request, Deregister(node=target.name, service_id=service_id))
         note = ""
     else:
-        note = await _give_order(request, target, service_id, orders.REMOVE)
+        note = await _request_action(request, target, service_id, agent_actions.REMOVE)
         source = target.source(service_id)
-        if not note and source is not None and source.kind == orders.FILE:
+        if not note and source is not None and source.kind == agent_actions.FILE:
             note = f"it is defined in {source.detail} and comes back when that agent restarts"
     return {"Removed": True, "Note": note}
 
@@ -136,15 +141,15 @@ async def maintenance(request: ApiRequest) -> MaintenanceObject:
         await _write(request, _maintenance_check(target.name, service_id, enabled, reason))
         note = ""
     else:
-        kind = orders.BEGIN_MAINTENANCE if enabled else orders.END_MAINTENANCE
-        note = await _give_order(request, target, service_id, kind, reason)
+        kind = agent_actions.BEGIN_MAINTENANCE if enabled else agent_actions.END_MAINTENANCE
+        note = await _request_action(request, target, service_id, kind, reason)
     return {"Enabled": enabled, "Note": note}
 
 
 class _Target:
     """A node, the status of its agent (None if it has none), and what that agent has reported."""
 
-    def __init__(self, node: NodeOverview, standing: AgentOrders) -> None:
+    def __init__(self, node: NodeOverview, standing: PendingActions) -> None:
         self.node = node
         self.name = node.node.node
         self.standing = standing
@@ -155,7 +160,9 @@ class _Target:
         if self.agent is None or service_id == SERVERS_SERVICE_ID:
             return RegistrationSource("catalog")
         told = self.standing.sources
-        return None if told is None else told.get(service_id, RegistrationSource(orders.HTTP))
+        return (
+            None if told is None else told.get(service_id, RegistrationSource(agent_actions.HTTP))
+        )
 
     def wanted_service(self, request: ApiRequest) -> str:
         """Return `?service=`. Raise `HttpError` if the instance is missing or protected."""
@@ -174,7 +181,7 @@ async def _find_target(request: ApiRequest) -> _Target:
     found = await request.agent.read(NodeHealth(node=name), options)
     if not found.value:
         raise HttpError(404, f"there is no node {name}")
-    standing = await request.agent.read(OrdersOfNode(node=name), options)
+    standing = await request.agent.read(ActionsOfNode(node=name), options)
     return _Target(found.value[0], standing.value)
 
 
@@ -183,12 +190,12 @@ async def _write(request: ApiRequest, command: Command) -> int:
     return result
 
 
-async def _give_order(
+async def _request_action(
     request: ApiRequest, target: _Target, service_id: str, kind: str, reason: str = ""
 ) -> str:
-    """Store an order for the node's agent. Return a note if it is not done yet, else ""."""
-    order = GiveOrder(node=target.name, service_id=service_id, kind=kind, reason=reason)
-    index = await _write(request, order)
+    """Store an action for the node's agent. Return a note if it is not done yet, else ""."""
+    action = RequestAction(node=target.name, service_id=service_id, kind=kind, reason=reason)
+    index = await _write(request, action)
     who = f"the agent of {target.name}"
     if target.agent == CRITICAL:
         return f"{who} is down, and will do it if it is back within three days"
@@ -200,14 +207,14 @@ async def _give_order(
 
 
 async def _wait_until_done(request: ApiRequest, node: str, index: int) -> None:
-    """Return when the agent has finished the order with this index."""
+    """Return when the agent has finished the action with this index."""
     seen = 0
     while True:
         options = ReadOptions(
             datacenter=request.agent.datacenter, min_index=seen, wait_ms=int(DONE_S * 1000)
         )
-        found = await request.agent.read(OrdersOfNode(node=node), options)
-        if all(order.modify_index != index for order in found.value.orders):
+        found = await request.agent.read(ActionsOfNode(node=node), options)
+        if all(action.modify_index != index for action in found.value.actions):
             return
         seen = found.index
 

@@ -8,9 +8,9 @@ from itertools import pairwise
 
 import msgspec
 
+from registry.features.console.state.times import GAP_MS, THINNED_EVERY, ChangeTimes
 from registry.raft.messages import Entry, EntryKind
 from registry.state.kv import KvSet
-from registry.state.times import GAP_MS, THINNED_EVERY, ChangeTimes
 from support.state import START_MS, Replica
 
 MINUTE = 60_000

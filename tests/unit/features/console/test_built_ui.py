@@ -10,8 +10,8 @@ from html.parser import HTMLParser
 
 import pytest
 
+from registry.features.console.files import BUILT, PAGE
 from registry.http.formatting import FILE_LEVEL, compress
-from registry.http.ui.files import BUILT, PAGE
 
 FIRST_BYTES_MAX = 100_000
 ALL_BYTES_MAX = 300_000

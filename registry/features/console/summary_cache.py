@@ -11,7 +11,10 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
+from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.server.reading.long_reads import PacedReader, read_on_snapshot
+from registry.server.reading.query_cache import QueryCache
+from registry.state.access.catalog import reads_whole_catalog
 from registry.state.catalog.health import AllHealth
 from registry.state.catalog.records import fold
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices
@@ -30,15 +33,26 @@ class _Known(NamedTuple):
     pieces: list[bytes]
 
 
-class Summaries:
+class SummaryCache(QueryCache):
     """Answers `SumUpServices` for all services from one state machine."""
 
-    def __init__(self, machine: StateMachine) -> None:
+    kind = SumUpServices
+
+    def __init__(self, machine: StateMachine, *, warms_up: bool = False) -> None:
+        """`warms_up`: summarize at the start, so that the first page need not wait for it."""
+        self._warms_up = warms_up
         self._machine = machine
         self._reading = asyncio.Lock()
         self._known: _Known | None = None
 
-    async def find(self) -> tuple[int, Pages]:
+    def covers(self, query: SumUpServices, rights: Rights) -> bool:
+        return not query.name and reads_whole_catalog(rights)
+
+    async def warm_up(self) -> None:
+        if self._warms_up:
+            await self.find(SumUpServices())
+
+    async def find(self, query: SumUpServices, rights: Rights = ALL_RIGHTS) -> tuple[int, Pages]:
         """Return the index and the summaries, no older than this call."""
         async with self._reading:
             # Read all of these in one turn of the event loop, so that no change is missed.

@@ -7,7 +7,7 @@ forbids the panel's styles.
 
 from __future__ import annotations
 
-from registry.http.ui.panel_page import FRAME_POLICY, hash_of
+from registry.features.console.panel_page import FRAME_POLICY, hash_of
 
 #: Shows the posted HTML, and reports clicks on links to the UI.
 _SCRIPT = """

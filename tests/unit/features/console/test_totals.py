@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-import registry.state.kv
+from registry.features.console.endpoints import overview
+from registry.features.console.state import overview as queries
 from registry.http.endpoints import kv
-from registry.http.ui import console
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvSet
 from registry.testing.handlers import Handlers
@@ -17,7 +17,7 @@ SUMMARY = "/v1/internal/ui/summary"
 
 
 async def test_counts_and_last_changes() -> None:
-    api = Handlers(make_facade(), console.routes)
+    api = Handlers(make_facade(), overview.routes)
     await api.facade.write(KvSet(key=b"a", value=b"1"))
     service = Service(id="web-1", name="Web")
     await api.facade.write(Register(node="N1", address="10.0.0.1", service=service))
@@ -31,9 +31,9 @@ async def test_counts_and_last_changes() -> None:
 
 
 async def test_counting_keys_stops_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (console, registry.state.key_listings):
+    for module in (overview, queries):
         monkeypatch.setattr(module, "COUNTED_MAX", 2)
-    api = Handlers(make_facade(), console.routes, kv.routes)
+    api = Handlers(make_facade(), overview.routes, kv.routes)
     for name in ("a", "b", "c"):
         await api.json("PUT", f"/v1/kv/{name}", b"x")
     found = await api.json("GET", SUMMARY)

@@ -8,9 +8,8 @@ from itertools import pairwise
 
 import pytest
 
-from registry.state import search as module
-from registry.state.kv import KvDelete, KvDeleteTree, KvSet
-from registry.state.search import (
+from registry.features.console.state import search as module
+from registry.features.console.state.search import (
     KEY_KINDS,
     UNREAD,
     Hit,
@@ -23,6 +22,7 @@ from registry.state.search import (
     read_missing,
     search,
 )
+from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.topics import Topic
 from support.state import Replica
 

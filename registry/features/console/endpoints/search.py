@@ -6,13 +6,13 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 
+from registry.features.console.state.search import KvSearch, SearchHits
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes
 from registry.http.endpoints.kv import key_json
 from registry.http.operations import Parameter, Parsed, Refusal, one_of
 from registry.http.params import READ, parse_uint
 from registry.http.reads import ask, read_response
-from registry.state.search import KvSearch, SearchHits
 
 routes = Routes()
 

@@ -8,6 +8,9 @@ from typing import TypedDict
 import msgspec
 
 from registry import __version__
+from registry.features.console.state.flapping import FlappingChecks
+from registry.features.console.state.overview import COUNTED_MAX, KvCount, LastChanges, LockWaits
+from registry.features.console.state.times import ChangeTimes
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.endpoints.kv import key_json
@@ -17,13 +20,8 @@ from registry.http.reads import ask, read_response
 from registry.http.shapes.views import View
 from registry.server.autopilot import AutopilotReport, ServerHealth
 from registry.server.rpc.calls import AutopilotCall
-from registry.state.catalog.flapping import FlappingChecks
 from registry.state.catalog.queries import CountUsage
-from registry.state.key_listings import COUNTED_MAX, KvCount
-from registry.state.locks import LockWaits
 from registry.state.recent import LastChange
-from registry.state.recent_queries import LastChanges
-from registry.state.times import ChangeTimes
 from registry.values.certificate_expiry import announced_expiries
 
 routes = Routes()

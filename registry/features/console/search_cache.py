@@ -6,10 +6,7 @@ import asyncio
 from typing import Final
 
 from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.server.reading.long_reads import PacedReader, read_on_snapshot
-from registry.state.kv import table_index
-from registry.state.machine import StateMachine
-from registry.state.search import (
+from registry.features.console.state.search import (
     KEY_KINDS,
     UNREAD,
     KvSearch,
@@ -19,6 +16,10 @@ from registry.state.search import (
     read_missing,
     search,
 )
+from registry.server.reading.long_reads import PacedReader, read_on_snapshot
+from registry.server.reading.query_cache import QueryCache
+from registry.state.kv import table_index
+from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 
 #: The text is dropped after this time without a search.
@@ -35,8 +36,10 @@ CHANGED_BYTES_MAX: Final = 4 << 20
 _Known = tuple[int, Parts]
 
 
-class Searches:
+class SearchCache(QueryCache):
     """Answers `KvSearch` from one state machine."""
+
+    kind = KvSearch
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine

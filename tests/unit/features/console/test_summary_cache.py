@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from registry.features.console.summary_cache import SummaryCache
 from registry.raft.messages import Entry, EntryKind
-from registry.server.reading.summaries import Summaries
 from registry.server.skipping import log_failure
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine, encode_command
@@ -19,7 +19,7 @@ START_MS = 1_700_000_000_000
 
 async def test_kept_summaries_follow_every_change() -> None:
     machine = StateMachine(MemoryStore(), report=log_failure)
-    summaries = Summaries(machine)
+    summaries = SummaryCache(machine)
     made = RandomCommands(random.Random(5), START_MS)
     seen = set()
     for index in range(11, 600):
@@ -28,7 +28,7 @@ async def test_kept_summaries_follow_every_change() -> None:
         if index % 3:
             continue
         expected = SumUpServices().run(machine.reader)
-        answer_index, pages = await summaries.find()
+        answer_index, pages = await summaries.find(SumUpServices())
         assert (answer_index, list(pages.rows())) == expected
         seen.add(str(expected[1]))
     assert len(seen) > 20
@@ -36,7 +36,7 @@ async def test_kept_summaries_follow_every_change() -> None:
 
 async def test_unchanged_services_are_not_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = StateMachine(MemoryStore(), report=log_failure)
-    summaries = Summaries(machine)
-    await summaries.find()
+    summaries = SummaryCache(machine)
+    await summaries.find(SumUpServices())
     monkeypatch.delattr(StateMachine, "snapshot")
-    await summaries.find()
+    await summaries.find(SumUpServices())

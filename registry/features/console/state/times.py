@@ -66,22 +66,21 @@ def _read_last(key: bytes, value: bytes) -> int:
 PLAIN_ROWS: Final = {_TIMES: _read_time, _LAST_TABLE: _read_last}
 
 
-def note_time(tx: Transaction) -> int:
+def after_command(tx: Transaction) -> None:
     """Record the time of the current command, unless one was recorded less than `GAP_MS` ago.
 
     The clocks of leaders differ, and a wrong clock may be set back. So only the distance between
-    the times counts, not their order. Returns the last recorded time.
+    the times counts, not their order.
     """
     raw = tx.get(_LAST)
     last = Last(0, 0) if raw is None else _decode_last(raw)
     # A time before 1970 cannot be stored, and an exception here would stop all servers.
     if tx.now_ms < 0 or abs(tx.now_ms - last.ms) < GAP_MS:
-        return last.ms
+        return
     tx.put(_TIMES + encode_u64(tx.index), encode_u64(tx.now_ms))
     tx.put(_LAST, _encode(Last(tx.now_ms, last.count + 1)))
     if (last.count + 1) % THINNED_EVERY == 0:
         _thin(tx)
-    return tx.now_ms
 
 
 def _rows(reader: Reader) -> list[tuple[int, int]]:

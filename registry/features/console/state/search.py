@@ -1,9 +1,9 @@
 """Searches names and values of the key-value store while the user types.
 
 Reading 100,000 entries takes a second; searching their text takes milliseconds. So a server caches
-the text for a while (`registry.server.reading.searches`). It is divided into parts: each part has
-the joined text of a range of keys, so that one call searches all of it. If keys change, only their
-parts are read again.
+the text for a while (`registry.features.console.search_cache`). It is divided into parts: each part
+has the joined text of a range of keys, so that one call searches all of it. If keys change, only
+their parts are read again.
 
 All parts together cache at most `TEXT_MAX` characters; each search reads the rest from the store.
 The search ignores case and skips values that are not text.

@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from registry.config.values import AgentConfig, HttpConfig, UiConfig
-from registry.http.ui import files as ui_files
+from registry.features.console import files as ui_files
 from registry.testing.plain_http import plain_client
 from registry.testing.serving import make_facade, serving
 

@@ -1,9 +1,9 @@
-"""Executes orders: requests that an operator made for this agent on another agent.
+"""Executes actions: requests that an operator made for this agent on another agent.
 
 Only the agent itself can remove its services permanently or start their maintenance. The web UI of
-another agent therefore stores an order on the servers (`registry.state.catalog.orders`). This agent
-reads its orders before each full sync; gossip hints at a new order, which starts a full sync soon.
-Any member can send a hint, but only orders on the servers are executed.
+another agent therefore stores an action on the servers (`state.agent_actions`). This agent reads
+its actions before each full sync; gossip hints at a new action, which starts a full sync soon.
+Any member can send a hint, but only actions on the servers are executed.
 
 This module also tells the servers the source of each service: a file or an HTTP client.
 """
@@ -18,20 +18,20 @@ from registry.agent.local.records import FROM_FILE
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend
 from registry.errors import NotFound, RegistryError
-from registry.state.base import ReadOptions
-from registry.state.catalog.orders import (
+from registry.features.console.state.agent_actions import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
     FILE,
     HTTP,
     REMOVE,
-    AgentOrders,
-    EndOrders,
-    Order,
-    OrdersOfNode,
+    ActionsOfNode,
+    AgentAction,
+    FinishActions,
+    PendingActions,
     RegistrationSource,
     ReportSources,
 )
+from registry.state.base import ReadOptions
 
 logger = logging.getLogger("registry.agent")
 
@@ -39,8 +39,8 @@ logger = logging.getLogger("registry.agent")
 SOURCES_MAX: Final = 2000
 
 
-class Orders:
-    """Executes the orders for one agent.
+class ActionRunner:
+    """Executes the actions for one agent. It is a `SyncStep`.
 
     `files` returns the name of the file that defines each service, by service id.
     """
@@ -55,43 +55,45 @@ class Orders:
         self._files = files
         self._stored_sources: dict[str, RegistrationSource] | None = None
 
-    async def execute_all(self) -> None:
-        """Execute all orders and remove them from the servers. Raises `RegistryError` if none
-        answers."""
-        found = await self._backend.read(OrdersOfNode(node=self._node), self._options)
-        standing: AgentOrders = found.value
-        self._stored_sources = standing.sources
-        done = [order.modify_index for order in standing.orders if await self._execute(order)]
-        if done:
-            await self._backend.write(EndOrders(node=self._node, indexes=tuple(done)))
+    async def before_sync(self) -> None:
+        """Execute all actions and remove them from the servers.
 
-    async def _execute(self, order: Order) -> bool:
-        """Execute one order. Returns False if it must be retried."""
-        where = order.service_id or "(node)"
+        This comes first, so that the sync does not register a removed service again.
+        """
+        found = await self._backend.read(ActionsOfNode(node=self._node), self._options)
+        standing: PendingActions = found.value
+        self._stored_sources = standing.sources
+        done = [action.modify_index for action in standing.actions if await self._execute(action)]
+        if done:
+            await self._backend.write(FinishActions(node=self._node, indexes=tuple(done)))
+
+    async def _execute(self, action: AgentAction) -> bool:
+        """Execute one action. Returns False if it must be retried."""
+        where = action.service_id or "(node)"
         try:
-            await self._apply(order)
+            await self._apply(action)
         except NotFound:
-            logger.info("order ignored, service is gone: order=%s service=%s", order.kind, where)
+            logger.info("action ignored, service is gone: action=%s service=%s", action.kind, where)
         except RegistryError as problem:
-            message = "order failed: order=%s service=%s error=%s"
-            logger.warning(message, order.kind, where, problem)
+            message = "action failed: action=%s service=%s error=%s"
+            logger.warning(message, action.kind, where, problem)
             return False
         else:
-            logger.info("order executed: order=%s service=%s", order.kind, where)
+            logger.info("action executed: action=%s service=%s", action.kind, where)
         return True
 
-    async def _apply(self, order: Order) -> None:
-        local, service_id = self._local, order.service_id
-        if order.kind == BEGIN_MAINTENANCE:
-            await local.enter_maintenance(service_id, order.reason)
-        elif order.kind == END_MAINTENANCE:
+    async def _apply(self, action: AgentAction) -> None:
+        local, service_id = self._local, action.service_id
+        if action.kind == BEGIN_MAINTENANCE:
+            await local.enter_maintenance(service_id, action.reason)
+        elif action.kind == END_MAINTENANCE:
             await local.leave_maintenance(service_id)
-        elif order.kind == REMOVE and service_id:
+        elif action.kind == REMOVE and service_id:
             await local.remove_service(service_id)
         else:
-            logger.warning("order ignored, unknown kind: order=%s", order.kind)
+            logger.warning("action ignored, unknown kind: action=%s", action.kind)
 
-    async def store_sources(self) -> None:
+    async def after_sync(self) -> None:
         """Store the source of each service on the servers, if it changed."""
         sources = self._sources()
         if sources == self._stored_sources:

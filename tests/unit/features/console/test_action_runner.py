@@ -1,4 +1,4 @@
-"""Orders: the agent executes them once, and stores the source of its services."""
+"""Actions: the agent executes them once, and stores the source of its services."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ import pytest
 
 from registry.agent.local.anti_entropy import HINT_INTERVAL_S, AntiEntropy
 from registry.agent.local.maintenance import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
-from registry.agent.local.orders import Orders
 from registry.agent.local.state import LocalState
 from registry.errors import StorageError
-from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.catalog.commands import GiveOrder
-from registry.state.catalog.orders import (
+from registry.features.console.action_runner import ActionRunner
+from registry.features.console.state.agent_actions import (
     BEGIN_MAINTENANCE,
     END_MAINTENANCE,
     FILE,
     HTTP,
     REMOVE,
-    AgentOrders,
-    OrdersOfNode,
+    ActionsOfNode,
+    PendingActions,
     RegistrationSource,
     ReportSources,
+    RequestAction,
 )
+from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.catalog.queries import ServiceNodes
 from registry.testing.consensus import InstantBackend
 from support.local_agent import make_local, make_sync, running, service, ttl
@@ -33,18 +33,18 @@ WEB_MAINTENANCE = SERVICE_MAINTENANCE_PREFIX + "web"
 
 
 class Servers(InstantBackend):
-    """Counts reads of orders."""
+    """Counts reads of actions."""
 
-    order_reads = 0
+    action_reads = 0
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
-        if isinstance(query, OrdersOfNode):
-            self.order_reads += 1
+        if isinstance(query, ActionsOfNode):
+            self.action_reads += 1
         return await super().read(query, options)
 
-    async def standing(self) -> AgentOrders:
-        found = await super().read(OrdersOfNode(node="n1"), ReadOptions())
-        standing: AgentOrders = found.value
+    async def standing(self) -> PendingActions:
+        found = await super().read(ActionsOfNode(node="n1"), ReadOptions())
+        standing: PendingActions = found.value
         return standing
 
 
@@ -66,38 +66,37 @@ def local(clock: ManualClock, servers: Servers) -> LocalState:
 @pytest.fixture
 def sync(local: LocalState, servers: Servers, clock: ManualClock) -> AntiEntropy:
     files = {"filed": "/etc/web.json"}
-    orders = Orders(local, servers, files=lambda: files)
-    return make_sync(local, servers, orders=orders)
+    return make_sync(local, servers, steps=[ActionRunner(local, servers, lambda: files)])
 
 
-async def test_a_service_removed_by_an_order_stays_removed(
+async def test_a_service_removed_by_an_action_stays_removed(
     local: LocalState, sync: AntiEntropy, servers: Servers
 ) -> None:
     await local.add_service(service("web", ttl("c")))
     await sync.sync_full()
-    assert await servers.write(GiveOrder(node="n1", service_id="web", kind=REMOVE))
+    assert await servers.write(RequestAction(node="n1", service_id="web", kind=REMOVE))
     await sync.sync_full()
     await sync.sync_full()
     assert (dict(local.services), dict(local.checks)) == ({}, {})
     assert (await servers.read(ServiceNodes(name="web"), ReadOptions())).value == []
-    assert (await servers.standing()).orders == ()
+    assert (await servers.standing()).actions == ()
 
 
-async def test_orders_begin_and_end_maintenance(
+async def test_actions_begin_and_end_maintenance(
     local: LocalState, sync: AntiEntropy, servers: Servers
 ) -> None:
     await local.add_service(service("web"))
     await sync.sync_full()
     for where, check_id in ({"service_id": "web"}, WEB_MAINTENANCE), ({}, NODE_MAINTENANCE_ID):
-        await servers.write(GiveOrder(node="n1", kind=BEGIN_MAINTENANCE, reason="why", **where))
+        await servers.write(RequestAction(node="n1", kind=BEGIN_MAINTENANCE, reason="why", **where))
         await sync.sync_full()
         assert local.checks[check_id].definition.notes == "why"
-        await servers.write(GiveOrder(node="n1", kind=END_MAINTENANCE, **where))
+        await servers.write(RequestAction(node="n1", kind=END_MAINTENANCE, **where))
         await sync.sync_full()
         assert check_id not in local.checks
 
 
-async def test_a_failed_order_is_retried(
+async def test_a_failed_action_is_retried(
     local: LocalState, sync: AntiEntropy, servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(service_id: str) -> bool:
@@ -106,25 +105,25 @@ async def test_a_failed_order_is_retried(
     await local.add_service(service("web"))
     await local.add_service(service("db"))
     await sync.sync_full()
-    await servers.write(GiveOrder(node="n1", service_id="web", kind=REMOVE))
-    await servers.write(GiveOrder(node="n1", service_id="db", kind=BEGIN_MAINTENANCE))
+    await servers.write(RequestAction(node="n1", service_id="web", kind=REMOVE))
+    await servers.write(RequestAction(node="n1", service_id="db", kind=BEGIN_MAINTENANCE))
     with monkeypatch.context() as patch:
         patch.setattr(local, "remove_service", fail)
         await sync.sync_full()
-    assert [order.kind for order in (await servers.standing()).orders] == [REMOVE]
+    assert [action.kind for action in (await servers.standing()).actions] == [REMOVE]
     await sync.sync_full()
     assert list(local.services) == ["db"]
-    assert (await servers.standing()).orders == ()
+    assert (await servers.standing()).actions == ()
 
 
-async def test_an_unknown_order_is_removed(
+async def test_an_unknown_action_is_removed(
     local: LocalState, sync: AntiEntropy, servers: Servers
 ) -> None:
     await local.add_service(service("web"))
     await sync.sync_full()
-    await servers.write(GiveOrder(node="n1", service_id="web", kind="paint-it-blue"))
+    await servers.write(RequestAction(node="n1", service_id="web", kind="paint-it-blue"))
     await sync.sync_full()
-    assert (await servers.standing()).orders == ()
+    assert (await servers.standing()).actions == ()
     assert list(local.services) == ["web"]
 
 
@@ -151,31 +150,31 @@ async def test_hints_start_a_sync_at_most_once_per_interval(
     async with running(local, sync):
         await clock.settle()
         await clock.advance(HINT_INTERVAL_S)
-        assert servers.order_reads == 1
+        assert servers.action_reads == 1
         for _ in range(50):
             sync.trigger_full_soon()
             await clock.settle()
-        assert servers.order_reads == 2
+        assert servers.action_reads == 2
         await clock.advance(HINT_INTERVAL_S)
-        assert servers.order_reads == 3
+        assert servers.action_reads == 3
         await clock.advance(HINT_INTERVAL_S)
-        assert servers.order_reads == 3
+        assert servers.action_reads == 3
 
 
-async def test_an_order_during_a_sync_is_executed_by_the_next_one(
+async def test_an_action_during_a_sync_is_executed_by_the_next_one(
     local: LocalState, sync: AntiEntropy, servers: Servers, clock: ManualClock
 ) -> None:
     await local.add_service(service("web"))
     write = servers.write
 
-    async def order_then_write(command: Command) -> Any:
-        """The sync has already read the orders when it writes."""
+    async def action_then_write(command: Command) -> Any:
+        """The sync has already read the actions when it writes."""
         if isinstance(command, ReportSources):
-            await write(GiveOrder(node="n1", service_id="web", kind=REMOVE))
+            await write(RequestAction(node="n1", service_id="web", kind=REMOVE))
             sync.trigger_full_soon()
         return await write(command)
 
-    servers.write = order_then_write  # type: ignore[method-assign]
+    servers.write = action_then_write  # type: ignore[method-assign]
     async with running(local, sync):
         await clock.settle()
         assert list(local.services) == ["web"]

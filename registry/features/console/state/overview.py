@@ -1,0 +1,86 @@
+"""Small queries of the web UI: the number of keys, the last changes, and waits for locks."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.state import kv
+from registry.state.access import any_token, rows_where, unfiltered
+from registry.state.base import Query
+from registry.state.locks import KEYS_NAMED_MAX
+from registry.state.memory_query import MemoryQuery, StateMemory
+from registry.state.recent import LastChange
+from registry.state.recent_queries import may_read_item
+from registry.state.tables import rows_under
+from registry.state.topics import kv_prefix_topic, kv_topic, table_topic
+from registry.storage.store import Reader
+
+#: Counting more keys takes too long.
+COUNTED_MAX: Final = 10_000
+
+
+class KvCount(Query, tag="kv-count", frozen=True, kw_only=True):
+    """The number of keys, at most `COUNTED_MAX`."""
+
+    waits_for = (kv_prefix_topic(b""),)
+
+    authorize = any_token
+    visible = unfiltered
+
+    def run(self, reader: Reader) -> tuple[int, int]:
+        return self.run_as(ALL_RIGHTS, reader)
+
+    def run_as(self, rights: Rights, reader: Reader) -> tuple[int, int]:
+        rows = rows_under(reader, kv.ENTRIES)
+        if not rights.allows_all("key", "read"):
+            rows = (row for row in rows if rights.allows("key", row[0], "read"))
+        return kv.table_index(reader), sum(1 for _ in islice(rows, COUNTED_MAX))
+
+
+#: The highest number of changes in one answer.
+LATEST_MAX: Final = 1000
+
+
+class LastChanges(MemoryQuery, tag="last-changes", frozen=True, kw_only=True):
+    """The last changes, latest first. Only changes since the answering server started are known."""
+
+    waits_for = (kv_prefix_topic(b""), table_topic("services"), table_topic("nodes"))
+
+    limit: int
+
+    authorize = any_token
+    visible = unfiltered
+
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[LastChange]]:
+        return self.find_as(ALL_RIGHTS, memory, cluster_id)
+
+    def find_as(
+        self, rights: Rights, memory: StateMemory, cluster_id: str
+    ) -> tuple[int, list[LastChange]]:
+        readable = (
+            each
+            for each in islice(memory.recent.latest(), LATEST_MAX)
+            if may_read_item(rights, memory.reader, each.kind, each.name)
+        )
+        found = list(islice(readable, max(0, min(self.limit, LATEST_MAX))))
+        return max((change.index for change in found), default=0), found
+
+
+class LockWaits(MemoryQuery, tag="lock-waits", frozen=True, kw_only=True):
+    """The keys that a session holds and blocking reads wait for, with the number of these reads.
+
+    Clients wait for a lock with blocking reads, and so do holders to notice its loss. The answering
+    server knows only its own blocking reads.
+    """
+
+    session: str
+
+    authorize = any_token
+    visible = rows_where(lambda rights, row: rights.allows("key", row[0], "read"))
+
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
+        keys = kv.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)
+        count_of = memory.topics.count
+        return 0, [(key, count) for key in keys if (count := count_of(kv_topic(key)))]

@@ -1,0 +1,29 @@
+"""`QueryCache`: answers one type of query faster than its `run`, from data in a server's memory."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any, ClassVar
+
+from registry.acl.rights import Rights
+from registry.state.base import Query
+
+
+class QueryCache(ABC):
+    """A feature adds one with `registry_query_caches`. Without it, answers are the same.
+
+    `Reads` has checked the consistency mode and the token before it asks the cache.
+    """
+
+    kind: ClassVar[type[Query]]
+
+    def covers(self, query: Any, rights: Rights) -> bool:
+        """Whether `find` can answer this query. Otherwise it runs on the store."""
+        return True
+
+    @abstractmethod
+    async def find(self, query: Any, rights: Rights) -> tuple[int, Any]:
+        """Like `Query.run_as`, on a state no older than this call. A list may be `Pages`."""
+
+    async def warm_up(self) -> None:  # noqa: B027 - optional
+        """Fill the cache when the server starts."""

@@ -1,0 +1,104 @@
+"""What the hooks of the console add to an agent, and what remains without them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from starlette.responses import Response
+from starlette.routing import Route
+
+from registry.acl.rights import Rights
+from registry.agent.build import AgentParts
+from registry.agent.process.banner import start_banner
+from registry.agent.protocols import Backend
+from registry.features.console.search_cache import SearchCache
+from registry.features.console.state.agent_actions import (
+    BEGIN_MAINTENANCE,
+    ActionsOfNode,
+    RequestAction,
+)
+from registry.features.console.state.search import KvSearch
+from registry.features.console.summary_cache import SummaryCache
+from registry.hooks import HttpRoute, hookimpl
+from registry.state.base import Query, ReadOptions
+from registry.state.catalog.commands import Register
+from registry.state.catalog.summaries import SumUpServices
+from registry.state.kv import KvSet
+from registry.testing.in_process import agent_in_process
+from registry.values.catalog import Service
+
+WITHOUT = {"plugins": {"disable": ["console"]}}
+WEB = Register(node="n1", address="10.0.0.1", service=Service(id="web", name="web"))
+
+
+@pytest.fixture
+def backends(monkeypatch: pytest.MonkeyPatch) -> list[Backend]:
+    """Receives the backend of each agent that starts. It stands for the calls of other agents."""
+    found: list[Backend] = []
+    core_tasks = AgentParts.core_tasks
+
+    def recorded(parts: AgentParts) -> Any:
+        found.append(parts.facade.backend)
+        return core_tasks(parts)
+
+    monkeypatch.setattr(AgentParts, "core_tasks", recorded)
+    return found
+
+
+async def test_without_the_console_there_is_no_ui_but_its_state_is_kept(
+    backends: list[Backend],
+) -> None:
+    async with agent_in_process(config=WITHOUT) as agent:
+        for path in ("/ui/", "/ui/panels/", "/v1/internal/ui/start", "/v1/internal/ui/nodes"):
+            assert (await agent.http.get(path)).status_code == 404, path
+        assert (await agent.http.get("/")).text == "Consul Agent"
+        assert "Web UI" not in start_banner(agent.node.config, "id")
+
+        # Other agents may have it.
+        (backend,) = backends
+        await backend.write(WEB)
+        await backend.write(RequestAction(node="n1", kind=BEGIN_MAINTENANCE))
+        found = await backend.read(ActionsOfNode(node="n1"), ReadOptions())
+        assert [each.kind for each in found.value.actions] == [BEGIN_MAINTENANCE]
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+async def test_a_server_answers_the_same_with_and_without_the_caches(
+    is_on: bool, backends: list[Backend], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cached: list[Query] = []
+
+    def record_use(cache: type[SearchCache | SummaryCache]) -> None:
+        find = cache.find
+
+        async def recorded(self: Any, query: Any, rights: Rights) -> tuple[int, Any]:
+            cached.append(query)
+            return await find(self, query, rights)
+
+        monkeypatch.setattr(cache, "find", recorded)
+
+    record_use(SearchCache)
+    record_use(SummaryCache)
+    search, summaries = KvSearch(text="two"), SumUpServices()
+    async with agent_in_process(config={} if is_on else WITHOUT):
+        (backend,) = backends
+        await backend.write(WEB)
+        await backend.write(KvSet(key=b"a", value=b"one two"))
+        hits = (await backend.read(search, ReadOptions())).value.hits
+        rows = (await backend.read(summaries, ReadOptions())).value
+    assert [hit.key for hit in hits] == [b"a"]
+    assert [row.nodes for row in rows if row.name == "web"] == [["n1"]]
+    assert cached == ([search, summaries] if is_on else [])
+
+
+class Intruder:
+    @hookimpl
+    def registry_http_routes(self) -> list[HttpRoute]:
+        return [HttpRoute(Route("/ui/login", lambda request: Response("not the UI")))]
+
+
+async def test_a_plugin_cannot_add_a_route_below_the_ui() -> None:
+    async with agent_in_process({"intruder": Intruder()}) as agent:
+        (error,) = agent.report("intruder")["Errors"]
+    assert error.endswith("is served twice")
