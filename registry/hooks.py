@@ -40,7 +40,7 @@ import msgspec
 import pluggy
 
 from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.plugin_api import Api, Rule
+from registry.plugin_api import Api, PluginStore, Rule
 
 if TYPE_CHECKING:
     from asyncio import Task
@@ -895,6 +895,11 @@ class PluginContext(Protocol):
     def api(self) -> Api:
         """Keys, catalog, health, sessions and snapshots, with the rights that the plugin declares
         in `registry_permissions`."""
+        ...
+
+    @property
+    def store(self) -> PluginStore:
+        """Replicated keys that only this plugin sees. It need not declare a right for them."""
         ...
 
     @property

@@ -202,6 +202,27 @@ class Keys(Protocol):
         ...
 
 
+class PluginStore(Protocol):
+    """The plugin's own keys, which it shares with its instances on all agents of the datacenter.
+
+    They are replicated and part of snapshots, but not in the key-value store. Entries have only
+    `key`, `value` and `modify_index`. Beyond 1,024 keys or 1 MiB, `put` raises `CommandRefused`.
+    """
+
+    def get(self, key: str) -> Read[Entry | None]: ...
+    def list(self, prefix: str = "") -> Read[Sequence[Entry]]:
+        """The entries with this prefix, in the order of their keys."""
+        ...
+
+    async def put(self, key: str, value: bytes, *, cas: int | None = None) -> bool:
+        """Write a value. Returns False if `cas` is not the key's modify index (0: no such key)."""
+        ...
+
+    async def delete(self, key: str, *, cas: int | None = None) -> bool:
+        """Delete a key if it exists. Returns False like `put`."""
+        ...
+
+
 class Catalog(Protocol):
     """The nodes and services of the datacenter. `Health.service` lists the instances of a service.
 
@@ -259,6 +280,10 @@ class LocalServices(Protocol):
     """The services of this agent, which runs their checks and writes them to the catalog."""
 
     async def services(self) -> Sequence[Service]: ...
+    async def service(self, service_id: str) -> Service | None:
+        """Return one service, or None. Raises `PermissionDenied` if it may not be read."""
+        ...
+
     async def register(self, definition: Mapping[str, Any]) -> None:
         """Add or replace a service with its checks, until it is deregistered or the agent stops.
 

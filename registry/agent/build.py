@@ -28,7 +28,7 @@ from registry.agent.access.own_backend import OwnBackend
 from registry.agent.access.resolver import TokenResolver
 from registry.agent.access.tokens import AgentTokens
 from registry.agent.access.used_rights import UsedRights
-from registry.agent.api.api import api_of_plugin
+from registry.agent.api.api import api_of_plugin, store_of_plugin
 from registry.agent.clock import LoopClock
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.encryption.expiry import ExpiryWarnings
@@ -224,6 +224,7 @@ class AgentParts:
             data_dir,
             metrics,
             partial(api_of_plugin, facade),
+            partial(store_of_plugin, facade),
             partial(send_call, facade),
             resolver,
         )

@@ -15,7 +15,7 @@ from registry.agent.protocols import RightsSource
 from registry.config.discovery import JOIN_KEYS
 from registry.config.tls import dialling_context
 from registry.config.values import AgentConfig, Tokens
-from registry.plugin_api import Api
+from registry.plugin_api import Api, PluginStore
 from registry.plugins.lifecycle import AgentFacts, SendCall
 from registry.values.discovery import shown_join
 from registry.values.recorder import Recorder
@@ -35,6 +35,7 @@ def agent_facts(
     data_dir: Path | None,
     recorder: Recorder,
     api_of: Callable[[str], Api],
+    store_of: Callable[[str], PluginStore],
     send_call: SendCall,
     resolver: RightsSource | None = None,
 ) -> AgentFacts:
@@ -49,6 +50,7 @@ def agent_facts(
         is_server=config.server,
         config=msgspec.to_builtins(shown),
         api_of=api_of,
+        store_of=store_of,
         make_client=partial(local_client, current),
         data_dir=data_dir,
         recorder=recorder,

@@ -15,7 +15,7 @@ import msgspec
 from registry.acl.rights import ALL_RIGHTS, Rights
 from registry.errors import RegistryError, Unavailable
 from registry.hooks import CallHandler
-from registry.plugin_api import Api
+from registry.plugin_api import Api, PluginStore
 from registry.plugins.applications import GuardedRoute
 from registry.plugins.calls import decode_message, encode_message
 from registry.plugins.collection import Plugins
@@ -61,8 +61,9 @@ class AgentFacts(msgspec.Struct, frozen=True):
     datacenter: str
     is_server: bool
     config: Mapping[str, Any]
-    #: Returns the API for the plugin with a name.
+    #: These return the API and the private keys of the plugin with a name.
     api_of: Callable[[str], Api]
+    store_of: Callable[[str], PluginStore]
     #: Creates a client for the agent's own HTTP API.
     make_client: Callable[[], AsyncClient]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
@@ -82,7 +83,7 @@ class _Context:
         self.node_name, self.node_id = facts.node_name, facts.node_id
         self.datacenter, self.is_server = facts.datacenter, facts.is_server
         self.config = facts.config
-        self.api = facts.api_of(record.name)
+        self.api, self.store = facts.api_of(record.name), facts.store_of(record.name)
         self.tasks = Supervisor(record)
         self.metrics = BufferedMetrics(record.name, facts.recorder)
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")

@@ -97,3 +97,24 @@ async def test_a_client_agent_has_the_declared_rights_that_its_token_has(tmp_pat
         rights = await api.rights()
         allowed = [rights.allows("key", key, "write") for key in ("both", "declared", "granted")]
         assert allowed == [True, False, False]
+
+
+async def test_the_store_needs_a_right_only_on_a_client_agent(tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        agents, on_server, on_client = Agents(stack, tmp_path), ActingPlugin(), ActingPlugin()
+        leader, _ = await agents.start("s1", on_server, "-server", "-bootstrap", master=ROOT)
+        await leader.until("/v1/catalog/nodes")
+        assert await (await on_server.context()).store.put("a", b"1")
+        token = await leader.grant("key_prefix:_plugins/other/:write", "operator:write")
+        await agents.start("c1", on_client, agent=ROOT, plugins=token)
+        store = (await on_client.context()).store
+        with pytest.raises(PermissionDenied):
+            await anext(store.list().watch())  # it waits until the agent has joined
+        with pytest.raises(PermissionDenied):
+            await store.get("a")
+        await leader.change(token, "key_prefix:_plugins/mine/:read")
+        assert [each.value for each in await store.list()] == [b"1"]
+        with pytest.raises(PermissionDenied):
+            await store.delete("a")
+        await leader.change(token, "key_prefix:_plugins/mine/:write")
+        assert await store.delete("a")

@@ -24,7 +24,7 @@ EVERYTHING = (
 class ActingPlugin:
     def __init__(self, *rules: Rule) -> None:
         self._rules = rules
-        self._started: Future[tuple[Api, asyncio.AbstractEventLoop]] = Future()
+        self._started: Future[tuple[PluginContext, asyncio.AbstractEventLoop]] = Future()
 
     @hookimpl
     def registry_permissions(self) -> tuple[Rule, ...]:
@@ -32,13 +32,16 @@ class ActingPlugin:
 
     @hookimpl
     async def registry_start(self, context: PluginContext) -> None:
-        self._started.set_result((context.api, asyncio.get_running_loop()))
+        self._started.set_result((context, asyncio.get_running_loop()))
+
+    async def context(self) -> PluginContext:
+        """Return the context as soon as the plugin has started."""
+        return (await asyncio.wrap_future(self._started))[0]
 
     async def api(self) -> Api:
-        """Return `context.api` as soon as the plugin has started."""
-        return (await asyncio.wrap_future(self._started))[0]
+        return (await self.context()).api
 
     def run(self, work: Callable[[Api], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
         """Run `work` on the event loop of the plugin, which must have started."""
-        api, loop = self._started.result(0)
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(api), loop))
+        context, loop = self._started.result(0)
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(context.api), loop))

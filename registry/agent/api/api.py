@@ -14,9 +14,10 @@ from registry.agent.api.keys import AgentKeys
 from registry.agent.api.local import AgentServices
 from registry.agent.api.sessions import AgentSessions
 from registry.agent.api.snapshots import AgentSnapshots
+from registry.agent.api.store import AgentStore
 from registry.agent.facade import AgentFacade
 from registry.errors import Rejected
-from registry.plugin_api import Api, Consistency
+from registry.plugin_api import Api, Consistency, PluginStore
 from registry.state.base import ReadOptions, WriteOrigin
 
 
@@ -58,16 +59,23 @@ class AgentApi:
 
 def api_of_plugin(agent: AgentFacade, plugin: str) -> Api:
     """Return the `context.api` of a plugin. Call it on the agent's event loop."""
-    return AgentApi(
-        Actor(
-            agent=agent,
-            loop=asyncio.get_running_loop(),
-            budget=agent.plugin_calls,
-            caller=("plugins", plugin),
-            token=None,
-            declared=lambda: agent.plugins.declared_rights(plugin),
-            reaches=lambda subject, name: None,  # `block_endpoints` and audits are about clients
-            origin=WriteOrigin(identity=f"plugin:{plugin}"),
-            options=ReadOptions(datacenter=agent.datacenter),
-        )
+    return AgentApi(_plugin_actor(agent, plugin))
+
+
+def store_of_plugin(agent: AgentFacade, plugin: str) -> PluginStore:
+    """Return the `context.store` of a plugin. Call it on the agent's event loop."""
+    return AgentStore(_plugin_actor(agent, plugin), plugin)
+
+
+def _plugin_actor(agent: AgentFacade, plugin: str) -> Actor:
+    return Actor(
+        agent=agent,
+        loop=asyncio.get_running_loop(),
+        budget=agent.plugin_calls,
+        caller=("plugins", plugin),
+        token=None,
+        declared=lambda: agent.plugins.declared_rights(plugin),
+        reaches=lambda subject, name: None,  # `block_endpoints` and audits are about clients
+        origin=WriteOrigin(identity=f"plugin:{plugin}"),
+        options=ReadOptions(datacenter=agent.datacenter),
     )

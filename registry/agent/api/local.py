@@ -40,6 +40,18 @@ class AgentServices:
             copy.deepcopy(each) for each in found if rights.allows("service", each.name, "read")
         ]
 
+    async def service(self, service_id: str) -> Service | None:
+        self._actor.reaches("path", f"/v1/agent/service/{service_id}")
+        rights = await self._rights()
+
+        async def find() -> Service | None:
+            if (found := self._actor.agent.local.service(service_id)) is None:
+                return None
+            rights.validate_service(service_id, "read")
+            return copy.deepcopy(catalog_service(found))
+
+        return await self._actor.run(find)
+
     async def register(self, definition: Mapping[str, Any]) -> None:
         actor, agent = self._actor, self._actor.agent
         actor.reaches("path", "/v1/agent/service/register")

@@ -59,6 +59,7 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         is_server=True,
         config={"node_name": "node1"},
         api_of=Mock(),
+        store_of=Mock(),
         make_client=httpx.AsyncClient,
         data_dir=data_dir,
         recorder=NullRecorder(),
