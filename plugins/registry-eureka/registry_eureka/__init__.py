@@ -1,0 +1,41 @@
+"""Serves Eureka's REST API on the catalog, below `/eureka/`."""
+
+from __future__ import annotations
+
+from starlette.routing import Mount
+
+from registry.hooks import HttpRoute, PluginContext, hookimpl
+
+from .endpoints import Endpoints
+from .settings import Settings
+
+__version__ = "0.1.0"
+
+_endpoints = Endpoints()
+
+
+@hookimpl
+def registry_settings() -> type[Settings]:
+    return Settings
+
+
+@hookimpl
+async def registry_start(context: PluginContext) -> None:
+    _endpoints.settings = context.settings
+
+
+@hookimpl
+async def registry_settings_changed(context: PluginContext) -> None:
+    _endpoints.settings = context.settings
+
+
+@hookimpl
+def registry_http_routes() -> list[HttpRoute]:
+    routes = _endpoints.routes()
+    return [
+        HttpRoute(
+            Mount("/eureka", routes=[*routes, Mount("/v2", routes=routes)]),
+            needs=("service", "{each}", "read"),  # every call has the token of the request
+            body_bytes_max=64 << 10,
+        )
+    ]

@@ -1,0 +1,61 @@
+"""Eureka's documents as JSON and as XML.
+
+A document is plain data in the shape of the JSON form: "@name" is an attribute in XML, "$" the text
+of an element with attributes, and a list a repeated element.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+from xml.etree import ElementTree
+
+import msgspec
+
+_XML_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
+#: XML cannot have these characters at all. One of them would make a client reject the whole list.
+_NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+
+
+def decode(body: bytes, *, is_json: bool) -> Any:
+    """Return the document. Raises `ValueError`."""
+    try:
+        if is_json:
+            return msgspec.json.decode(body)
+        text = body.decode()
+        if "<!DOCTYPE" in text:  # its entities could expand to any size
+            raise ValueError("a DOCTYPE is not allowed")
+        root = ElementTree.fromstring(text)
+        return {root.tag: _data(root)}
+    except (msgspec.DecodeError, ElementTree.ParseError, RecursionError) as error:
+        raise ValueError(str(error)) from error
+
+
+def _data(element: ElementTree.Element) -> Any:
+    text = (element.text or "").strip()
+    fields = {f"@{name}": value for name, value in element.items()}
+    fields |= {child.tag: _data(child) for child in element}
+    if not fields:
+        return text or None
+    return {**fields, "$": text} if text else fields
+
+
+def encode(name: str, content: Any, *, is_json: bool) -> bytes:
+    """Return the document with this root."""
+    if is_json:
+        return msgspec.json.encode({name: content})
+    return ElementTree.tostring(_element(name, content), encoding="unicode").encode()
+
+
+def _element(name: str, content: Any) -> ElementTree.Element:
+    # Eureka spells this one field differently in its two formats.
+    element = ElementTree.Element(name.lower() if name == "overriddenStatus" else name)
+    for key, value in content.items() if isinstance(content, dict) else [("$", content)]:
+        if key == "$":
+            element.text = _NOT_IN_XML.sub("", str(value))
+        elif key in ("@class", "@enabled"):
+            element.set(key[1:], value)
+        elif _XML_NAME.fullmatch(key):
+            items = value if isinstance(value, list) else [value]
+            element.extend([_element(key, each) for each in items])
+    return element

@@ -1,0 +1,232 @@
+"""Eureka's REST API on a real agent."""
+
+from __future__ import annotations
+
+import sys
+import uuid
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any
+from xml.etree import ElementTree
+
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import registry_eureka
+
+from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.waiting import until
+
+JSON = {"Accept": "application/json"}
+ONE = "/eureka/apps/SHOP/host:shop:8080"
+SERVICE_ID = "eureka:shop:host:shop:8080"
+
+#: In the shape in which Spring Cloud registers.
+INSTANCE = {
+    "instanceId": "host:shop:8080",
+    "app": "SHOP",
+    "appGroupName": None,
+    "hostName": "host",
+    "ipAddr": "192.0.2.1",
+    "status": "UP",
+    "overriddenStatus": "UNKNOWN",
+    "port": {"$": 8080, "@enabled": "true"},
+    "securePort": {"$": 443, "@enabled": "false"},
+    "vipAddress": "shop, store",
+    "secureVipAddress": "safe-shop",
+    "homePageUrl": "http://host:8080/",
+    "dataCenterInfo": {"@class": "some.Class", "name": "MyOwn"},
+    "leaseInfo": {"renewalIntervalInSecs": 10, "durationInSecs": 600, "evictionTimestamp": 0},
+    "metadata": {"@class": "java.util.HashMap", "management.port": "8081", "zone": "a"},
+    "lastDirtyTimestamp": "1000",
+}
+
+XML = """<?xml version="1.0" encoding="UTF-8"?>
+<instance><hostName>host</hostName><ipAddr>192.0.2.1</ipAddr><port enabled="false">80</port>
+<securePort enabled="true">8443</securePort><metadata class="java.util.HashMap"/></instance>"""
+
+
+def eureka_agent(**config: Any) -> AbstractAsyncContextManager[InProcessAgent]:
+    plugins = {"settings": {"eureka": {"services": ["shop", "d*", "consul"]}}}
+    return agent_in_process({"eureka": registry_eureka}, config={"plugins": plugins, **config})
+
+
+@pytest.fixture
+async def agent() -> AsyncIterator[InProcessAgent]:
+    async with eureka_agent() as running:
+        yield running
+        assert running.report("eureka")["Errors"] == []
+
+
+async def register(agent: InProcessAgent, **changes: Any) -> int:
+    body = {"instance": INSTANCE | changes}
+    return (await agent.http.post("/eureka/apps/SHOP", json=body)).status_code
+
+
+async def get(agent: InProcessAgent, path: str) -> Any:
+    (content,) = (await agent.http.get(path, headers=JSON)).raise_for_status().json().values()
+    return content
+
+
+async def passing(agent: InProcessAgent) -> list[Any]:
+    found = await agent.http.get("/v1/health/service/shop?passing")
+    return [each["Service"] for each in found.json()]
+
+
+async def test_nothing_is_served_without_settings() -> None:
+    async with agent_in_process({"eureka": registry_eureka}) as agent:
+        assert (await agent.http.get("/eureka/apps")).status_code == 404
+
+
+async def test_an_instance_is_a_service_until_it_cancels(agent: InProcessAgent) -> None:
+    assert (await agent.http.put(ONE)).status_code == 404
+    assert await register(agent) == 204
+    (service,) = await passing(agent)
+    assert (service["ID"], service["Address"], service["Port"]) == (SERVICE_ID, "192.0.2.1", 8080)
+    assert service["Meta"]["management_port"] == "8081"
+    await agent.http.put(f"{ONE}/metadata?a.b=c")
+    shown = await get(agent, ONE)
+    assert shown["metadata"] == {"management.port": "8081", "zone": "a", "a.b": "c"}
+    for field in INSTANCE.keys() - {"appGroupName", "dataCenterInfo", "leaseInfo", "metadata"}:
+        assert shown[field] == INSTANCE[field]
+    assert await get(agent, "/eureka/v2/instances/host:shop:8080") == shown
+    for path, count in {"vips/STORE": 1, "vips/safe-shop": 0, "svips/safe-shop": 1}.items():
+        assert len((await get(agent, f"/eureka/{path}"))["application"]) == count
+    assert (await agent.http.put(f"{ONE}?lastDirtyTimestamp=1000")).status_code == 200
+    assert (await agent.http.put(f"{ONE}?lastDirtyTimestamp=1001")).status_code == 404
+    assert [(await agent.http.delete(ONE)).status_code for _ in range(2)] == [200, 404]
+    assert await passing(agent) == []
+
+
+async def test_an_expired_lease_hides_the_instance_until_a_heartbeat(agent: InProcessAgent) -> None:
+    await register(agent)
+    await agent.http.put(f"/v1/agent/check/fail/lease:{SERVICE_ID}")  # as the end of its TTL does
+    assert (await agent.http.get("/eureka/apps/SHOP")).status_code == 404
+    assert (await agent.http.put(ONE)).status_code == 200
+    assert (await get(agent, "/eureka/apps/"))["apps__hashcode"] == "UP_1_"
+
+
+async def test_an_override_outlasts_a_registration(agent: InProcessAgent) -> None:
+    async def status() -> tuple[str, int]:
+        return (await get(agent, ONE))["status"], len(await passing(agent))
+
+    await register(agent)
+    await agent.http.put(f"{ONE}/status?value=OUT_OF_SERVICE")
+    await register(agent, status="DOWN")
+    assert await status() == ("DOWN", 0)
+    await register(agent)
+    assert (await agent.http.put(ONE)).status_code == 200
+    assert await status() == ("OUT_OF_SERVICE", 0)
+    await agent.http.delete(f"{ONE}/status")
+    assert (await agent.http.put(ONE)).status_code == 404
+    await register(agent)
+    assert await status() == ("UP", 1)
+
+
+async def test_other_services_are_applications(agent: InProcessAgent) -> None:
+    meta = {"1st": "no name in XML", "note": "<\x00>", "eureka-hostName": "h", "eureka-port": "x"}
+    for service in (
+        {"ID": "a", "Port": 5432, "Meta": meta},
+        {"ID": "b", "Check": {"TTL": "1h"}},
+        {"ID": "c"},
+        {"Name": "not-covered"},
+    ):
+        await agent.http.put("/v1/agent/service/register", json={"Name": "db", **service})
+    await agent.http.put("/v1/agent/service/maintenance/c?enable=true")
+    root = ElementTree.fromstring((await agent.http.get("/eureka/apps")).text)
+    assert root.findtext("apps__hashcode") == "DOWN_1_OUT_OF_SERVICE_1_UP_1_"
+    (first,) = root.findall("application[name='DB']/instance[instanceId='test-node:a']")
+    paths = ("ipAddr", "port[@enabled='true']", "vipAddress", "metadata/note", "overriddenstatus")
+    assert [*map(first.findtext, paths)] == ["127.0.0.1", "5432", "db", "<>", "UNKNOWN"]
+    assert (await agent.http.delete("/eureka/apps/DB/test-node:a")).status_code == 404
+
+
+async def test_registrations_in_xml_and_invalid_ones(agent: InProcessAgent) -> None:
+    for path, body, status in (
+        ("SHOP", XML, 204),
+        ("OTHER", XML, 403),
+        ("D:B", XML, 400),
+        ("SHOP", XML[:-1], 400),
+        ("SHOP", XML.replace("<instance>", '<!DOCTYPE a [<!ENTITY b "c">]><instance>'), 400),
+        ("SHOP", "<a>" * 5000 + "</a>" * 5000, 400),
+    ):
+        assert (await agent.http.post(f"/eureka/apps/{path}", content=body)).status_code == status
+    for changes in ({"ipAddr": None}, {"status": "FINE"}, {"metadata": {"a": "x" * 513}}):
+        assert await register(agent, **changes) == 400
+    assert [each["Port"] for each in await passing(agent)] == [8443]
+
+
+async def test_the_rights_of_the_caller_apply() -> None:
+    root = str(uuid.uuid4())
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}
+    async with eureka_agent(acl=acl) as agent:
+
+        async def token(access: str) -> tuple[str, str]:
+            rules = f'service "shop" {{ policy = "{access}" }} node_prefix "" {{ policy = "read" }}'
+            policy = {"Name": access, "Rules": rules}
+            await agent.http.put(f"/v1/acl/policy?token={root}", json=policy)
+            links = {"Policies": [{"Name": access}]}
+            made = await agent.http.put(f"/v1/acl/token?token={root}", json=links)
+            return "any", made.raise_for_status().json()["SecretID"]
+
+        await until(lambda: answers(agent, f"/v1/acl/tokens?token={root}", 200))
+        reader, writer, body = await token("read"), await token("write"), {"instance": INSTANCE}
+        for auth, status in ((("", ""), 403), (("", "wrong"), 403), (reader, 403), (writer, 204)):
+            response = await agent.http.post("/eureka/apps/SHOP", json=body, auth=auth)
+            assert response.status_code == status
+        assert "SHOP" in (await agent.http.get("/eureka/apps", auth=reader)).text
+        assert "SHOP" not in (await agent.http.get("/eureka/apps")).text
+        assert (await agent.http.get(ONE)).status_code == 403
+        for method, path in (("PUT", ONE), ("PUT", f"{ONE}/status?value=DOWN"), ("DELETE", ONE)):
+            assert (await agent.http.request(method, path, auth=reader)).status_code == 403
+            assert (await agent.http.request(method, path, auth=writer)).status_code == 200
+
+
+async def answers(agent: InProcessAgent, path: str, status: int) -> bool:
+    return (await agent.http.get(path)).status_code == status
+
+
+@pytest.mark.slow
+async def test_a_lease_expires(agent: InProcessAgent) -> None:
+    assert await register(agent, leaseInfo={"durationInSecs": 1}) == 204
+    await until(lambda: answers(agent, ONE, 404))
+
+
+@pytest.mark.slow
+async def test_py_eureka_client(agent: InProcessAgent) -> None:
+    from py_eureka_client.eureka_client import EurekaClient
+
+    errors: list[object] = []
+    client = EurekaClient(
+        eureka_server=f"{agent.http.base_url}/eureka",
+        app_name="shop",
+        instance_host="host",
+        instance_ip="192.0.2.1",
+        instance_port=8080,
+        metadata={"a.b": "c"},
+        renewal_interval_in_secs=3600,  # its thread, once it runs, cannot be stopped
+        on_error=lambda kind, error: errors.append(error),
+    )
+
+    def ports(app: str) -> list[int]:
+        return [each.port.port for each in client.applications.get_application(app).up_instances]
+
+    await client.start()
+    try:
+        assert [each["Port"] for each in await passing(agent)] == ports("shop") == [8080]
+        assert client.applications.get_application("shop").instances[0].metadata["a.b"] == "c"
+        for port in (1, 2):  # the second change keeps the hash code
+            await agent.http.put(f"/v1/agent/service/deregister/db{port - 1}")
+            service = {"Name": "db", "ID": f"db{port}", "Port": port}
+            await agent.http.put("/v1/agent/service/register", json=service)
+            await client._EurekaClient__heartbeat()  # one round of that thread, with a delta
+            assert ports("db") == [port]
+        await client.status_update("OUT_OF_SERVICE")
+        assert await passing(agent) == []
+        assert errors == []
+    finally:
+        await client.stop()
+    assert (await agent.http.get("/v1/catalog/service/shop")).json() == []
