@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from functools import partial
 from pathlib import Path
@@ -62,6 +63,16 @@ async def test_tokens_are_enforced_as_before(
         monkeypatch.setattr(gate, "time", SimpleNamespace(time=lambda: time.time() + 3601))
         assert await statuses("PUT kv/app/a") == [200, 200, 403, 403, 403]
         assert await is_stored(agent, expiring.accessor)
+
+
+async def test_a_secret_in_the_path_of_a_missing_endpoint_is_not_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.DEBUG, "registry")
+    async with guarded_agent(selection=DISABLED) as agent:
+        assert await status(agent, "PUT acl/destroy/my-secret", ROOT) == 404
+    assert "Request finished" in caplog.text
+    assert "my-secret" not in caplog.text
 
 
 async def test_the_leader_stores_no_auth_method_that_it_cannot_check() -> None:
