@@ -11,7 +11,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 from starlette.requests import Request
@@ -46,6 +46,8 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet
 from registry.tasks import run_on
+
+T = TypeVar("T")
 
 AMBIGUOUS_PATH = (
     "The path has a second meaning: remove the escaped dots, doubled slashes, backslashes and "
@@ -138,7 +140,14 @@ def caller_api(request: ApiRequest) -> Api:
     return cast("PluginAgent", request.agent).api
 
 
-def _api_of_client(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> Api:
+async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
+    """Await `work` on the agent's event loop, from a plugin's handler of this request."""
+    return await run_on(work, cast("PluginAgent", request.agent).loop)
+
+
+def api_of_client(request: ApiRequest) -> Api:
+    """Return the API with the rights of a request's client. Call it on the agent's event loop."""
+
     def reaches(subject: Subject, name: str) -> None:
         if subject == "path":
             request.declare(subjects.of_paths(name))
@@ -149,7 +158,7 @@ def _api_of_client(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> Api:
 
     actor = Actor(
         agent=request.home or request.agent,
-        loop=loop,
+        loop=asyncio.get_running_loop(),
         budget=request.agent.plugin_calls,
         caller=current_caller.get(),
         token=request.token,
@@ -167,20 +176,20 @@ class PluginAgent:
     def __init__(
         self, agent: AgentFacade, loop: asyncio.AbstractEventLoop, request: ApiRequest
     ) -> None:
-        self._agent, self._loop, self._request = agent, loop, request
+        self._agent, self.loop, self._request = agent, loop, request
         self.config, self.token = agent.config, agent.token
-        self.api = _api_of_client(request, loop)
+        self.api = api_of_client(request)
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
 
     def elsewhere(self, name: str) -> PluginAgent | None:
         """Return the agent for another datacenter, or None if it is unknown."""
         agent = self._agent.elsewhere(name)
-        return None if agent is None else PluginAgent(agent, self._loop, self._request)
+        return None if agent is None else PluginAgent(agent, self.loop, self._request)
 
     async def rights(self) -> Rights:
         """Return the rights of the request's token. Raises `TokenNotFound`."""
-        return await run_on(self._agent.rights(), self._loop)
+        return await run_on(self._agent.rights(), self.loop)
 
     async def read(self, query: Query, options: ReadOptions) -> ReadResult:
         if isinstance(query, KvGet):
@@ -189,10 +198,10 @@ class PluginAgent:
             self._request.declare(
                 subjects.of_key(query.prefix, is_prefix=isinstance(query, KvList))
             )
-        return await run_on(self._agent.read(query, options), self._loop)
+        return await run_on(self._agent.read(query, options), self.loop)
 
     async def write(self, command: Command) -> Any:
-        return await run_on(self._agent.write(command), self._loop)
+        return await run_on(self._agent.write(command), self.loop)
 
 
 def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> ApiRequest:

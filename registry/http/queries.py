@@ -13,17 +13,29 @@ without any `operations`, `request.agent` reads and writes in the datacenter of 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import dataclass
+
 from registry.http.api import ApiRequest, HttpError
+from registry.http.endpoints.health import PASSING
 from registry.http.operations import INDEX_HEADERS
-from registry.http.params import DATACENTER, READ
+from registry.http.params import CONSISTENCY, DATACENTER, FILTER, NODE_META, READ, TAG
+from registry.http.plugin_routes import on_agent_loop
+from registry.http.reads import apply_filter, filter_of, node_meta
+from registry.http.shapes.catalog_views import InstanceView, instance_view
 from registry.http.targets import parse_options
+from registry.plugin_api import Api
+from registry.server.reading.filters import Predicate
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvEntry, KvGet, SecretValue
+from registry.values.catalog import InstanceHealth
 
 __all__ = [
     "INDEX_HEADERS",
+    "INSTANCE_CHOICE",
     "READ",
+    "InstanceChoice",
     "KvEntry",
     "KvGet",
     "KvKeys",
@@ -34,9 +46,36 @@ __all__ = [
     "read_options",
 ]
 
+#: The parameters of `InstanceChoice`, for the `operations` of a route.
+INSTANCE_CHOICE = (DATACENTER, *CONSISTENCY, TAG, NODE_META, PASSING, FILTER)
+
 
 def read_options(request: ApiRequest) -> ReadOptions:
     """Return the read options of the request. Raise `HttpError` if they are invalid."""
     if DATACENTER.of(request) not in ("", request.agent.datacenter):
         raise HttpError(500, "?dc= needs READ among the parameters of this route's operation")
     return parse_options(request)
+
+
+@dataclass(frozen=True, slots=True)
+class InstanceChoice:
+    """The instances that a request selects, with the parameters of `/v1/health/service/`."""
+
+    tags: Sequence[str]
+    node_meta: dict[str, str]
+    passing: bool
+    fits: Predicate | None
+
+    @classmethod
+    async def of(cls, request: ApiRequest) -> InstanceChoice:
+        """Raise `HttpError` if a parameter is invalid."""
+        fits = await on_agent_loop(request, filter_of(request, InstanceView))
+        return cls(TAG.of(request), node_meta(request), bool(PASSING.of(request)), fits)
+
+    async def instances(self, api: Api, service: str) -> Sequence[InstanceHealth]:
+        found = await api.health.service(
+            service, passing=self.passing, tags=self.tags, node_meta=self.node_meta
+        )
+        if self.fits is None:
+            return found
+        return [each for each in found if apply_filter(self.fits, [instance_view(each)])]

@@ -6,25 +6,16 @@ completely to exactly the state that it was planned for, or it is rejected.
 
 from __future__ import annotations
 
-import base64
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
 
 import msgspec
+
+from registry.plugin_api import Entry, KeyOperation
 
 from .store import NotKept, Version
 
 #: Maximum number of operations in a transaction of the registry.
 OPERATIONS_MAX = 128
-
-
-class Present(msgspec.Struct, frozen=True):
-    """The current state of a key."""
-
-    value: bytes
-    flags: int
-    modify_index: int
-    secret: bool = False
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -37,40 +28,19 @@ class Step(msgspec.Struct, frozen=True):
     cas: int
     version: Version | None
 
-    def operation(self) -> dict[str, Any]:
-        """Return the operation in the format of `/v1/txn`."""
+    def operation(self) -> KeyOperation:
         if self.version is None:
-            return {"KV": {"Verb": "delete-cas", "Key": self.key, "Index": self.cas}}
-        return {
-            "KV": {
-                "Verb": "cas",
-                "Key": self.key,
-                "Index": self.cas,
-                "Value": base64.b64encode(self.version.value or b"").decode(),
-                "Flags": self.version.flags,
-            }
-        }
+            return KeyOperation("delete-cas", self.key, index=self.cas)
+        value, flags = self.version.value or b"", self.version.flags
+        return KeyOperation("cas", self.key, value, flags, index=self.cas)
 
     def bytes_max(self) -> int:
-        """Return an upper limit for the size of the operation in a transaction."""
+        """Return an upper limit for the size of the operation in the body of `/v1/txn`."""
         value = self.version.value if self.version is not None else None
         return 200 + 6 * len(self.key) + 4 * (len(value or b"") // 3 + 1)
 
 
-def read_present(entries: Iterable[Mapping[str, Any]]) -> dict[str, Present]:
-    """Return the entries of a `/v1/kv/` response by key."""
-    return {
-        entry["Key"]: Present(
-            base64.b64decode(entry["Value"] or ""),
-            entry["Flags"],
-            entry["ModifyIndex"],
-            "Secret" in entry,
-        )
-        for entry in entries
-    }
-
-
-def plan(present: Mapping[str, Present], wanted: Mapping[str, Version]) -> list[Step]:
+def plan(present: Mapping[str, Entry], wanted: Mapping[str, Version]) -> list[Step]:
     """Return the steps that change `present` into `wanted`, sorted by key.
 
     Raises `NotKept` if a secret would change: the history could not bring its value back.
@@ -78,7 +48,7 @@ def plan(present: Mapping[str, Present], wanted: Mapping[str, Version]) -> list[
     steps = []
     for key in sorted({*present, *wanted}, key=str.encode):
         now, then = present.get(key), wanted.get(key)
-        if (now and now.secret) or (then and then.secret):
+        if (now and now.is_secret) or (then and then.secret):
             if now and then and now.modify_index == then.modify_index:
                 continue
             raise NotKept(f"the secret {key} has changed, and the history keeps no secret values")

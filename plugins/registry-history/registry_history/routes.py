@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import base64
 from datetime import UTC, datetime
-from typing import Any, NotRequired, TypedDict
+from typing import NotRequired, TypedDict
 
-from httpx import AsyncClient, HTTPError, Response
 from starlette.routing import Route
 
 from registry.acl.filtering import FilteringRights
-from registry.client import key_path
+from registry.errors import RegistryError, TransactionFailed
 from registry.hooks import HttpRoute, PluginContext
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, HttpError, filter_headers, json_response
+from registry.http.errors import to_response
 from registry.http.operations import (
     ACL_HEADERS,
     BYTES,
@@ -25,10 +25,11 @@ from registry.http.operations import (
     QueryFlag,
     Refusal,
 )
-from registry.http.plugin_routes import api_endpoint
+from registry.http.plugin_routes import api_endpoint, caller_api
+from registry.plugin_api import Api, Entry
 
 from .keeper import keeper
-from .rollback import OPERATIONS_MAX, Step, plan, read_present, transactions
+from .rollback import OPERATIONS_MAX, Step, plan, transactions
 from .store import DifferencePage, HistoryStore, NotKept, Page, Version
 
 LIMIT, LIMIT_MAX = 50, 1000
@@ -215,7 +216,7 @@ async def compare(request: ApiRequest) -> ApiResponse:
     """Return the differences between two indexes, for a key or all keys below a prefix."""
     _, store = _store()
     key = _key(request)
-    rights = FilteringRights(await request.agent.rights())
+    rights = FilteringRights(await caller_api(request).rights())
     if not _RECURSE.of(request):
         rights.validate("key", key, "read")
     elif request.agent.config.acl.enable_key_list_policy:
@@ -265,10 +266,10 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
     to_index = _number(request, "to")
     recurse = _RECURSE.of(request)
     # Also for a dry run. So the plan names no key that the token cannot read.
-    (await request.agent.rights()).validate("key", key, "write-tree" if recurse else "write")
-    reason = _reason(request, to_index)
-    agent = _Agent(context.client, request)
-    present = read_present(await agent.read(key, recurse=recurse))
+    api = caller_api(request)
+    (await api.rights()).validate("key", key, "write-tree" if recurse else "write")
+    api = api.using(consistency="consistent", reason=_reason(request, to_index))
+    present = await _present(api, request.argument, recurse=recurse)
     try:
         if recurse:
             then = store.tree_at(key, to_index)
@@ -301,7 +302,7 @@ async def roll_back(request: ApiRequest) -> ApiResponse:
     if is_done:
         done = 0
         for part in parts:
-            await agent.run_transaction(part, reason, bytes_max, done, len(steps))
+            await _run_transaction(api, part, done, len(steps))
             done += len(part)
     answer: RollbackView = {
         "To": to_index,
@@ -319,10 +320,7 @@ def _step_view(step: Step) -> StepView:
 
 
 def _reason(request: ApiRequest, to_index: int) -> str:
-    """Return the reason for the new versions.
-
-    It names the client, since the registry sees only the plugin.
-    """
+    """Return the reason for the new versions."""
     given = request.query.get("reason")
     who = request.identity.name if request.identity else request.client[0] or "a local client"
     reason = f"rollback to index {to_index} by {who}"
@@ -343,63 +341,23 @@ def _utf8(key: bytes) -> str:
         ) from None
 
 
-class _Agent:
-    """Sends requests to the agent with the credentials of the original client."""
-
-    def __init__(self, client: AsyncClient, request: ApiRequest) -> None:
-        self._client = client
-        names = ("authorization", "x-consul-token", "cookie")
-        self._headers = {name: request.headers[name] for name in names if name in request.headers}
-        if token := request.query.get("token"):
-            self._headers["x-consul-token"] = token
-
-    async def read(self, key: bytes, *, recurse: bool) -> list[dict[str, Any]]:
-        """Return the current entries, at least as new as this request."""
-        parameters = {"consistent": "", **({"recurse": ""} if recurse else {})}
-        answer = await self._ask("GET", key_path("/v1/kv", key), parameters)
-        if answer.status_code == 404:
-            return []
-        entries: list[dict[str, Any]] = _accepted(answer).json()
-        return entries
-
-    async def run_transaction(
-        self, steps: list[Step], reason: str, bytes_max: int, done: int, count: int
-    ) -> None:
-        """Run one transaction. Raises HttpError 409 if a key has changed."""
-        (first, *more), version = steps, steps[0].version
-        if not more and version is not None and first.bytes_max() > bytes_max:
-            # A single value is too large for a transaction. A plain write of one key is atomic
-            # anyway.
-            parameters = {"cas": first.cas, "flags": version.flags, "reason": reason}
-            path = key_path("/v1/kv", first.key)
-            answer = await self._ask("PUT", path, parameters, content=version.value)
-            is_done = _accepted(answer, done, count).json() is True
-        else:
-            operations = [step.operation() for step in steps]
-            answer = await self._ask("PUT", "/v1/txn", {"reason": reason}, json=operations)
-            is_done = answer.status_code != 409
-            if is_done:
-                _accepted(answer, done, count)
-        if not is_done:
-            raise HttpError(
-                409, f"a key was changed in the meantime; {_state(done, count)}; try again"
-            )
-
-    async def _ask(self, method: str, path: str, parameters: Any, **more: Any) -> Response:
-        try:
-            return await self._client.request(
-                method, path, params=parameters, headers=self._headers, **more
-            )
-        except HTTPError as problem:
-            raise HttpError(503, f"the agent does not answer: {problem!r}") from problem
+async def _present(api: Api, key: str, *, recurse: bool) -> dict[str, Entry]:
+    """Return the current entries by key."""
+    entries = await api.kv.list(key) if recurse else [await api.kv.get(key)]
+    return {_utf8(each.key.encode("utf-8", "surrogateescape")): each for each in entries if each}
 
 
-def _accepted(answer: Response, done: int = 0, count: int = 0) -> Response:
-    """Return a successful response. Raises HttpError with the status and text of any other one."""
-    if answer.status_code == 200:
-        return answer
-    tail = f" ({_state(done, count)})" if done else ""
-    raise HttpError(answer.status_code, answer.text + tail)
+async def _run_transaction(api: Api, steps: list[Step], done: int, count: int) -> None:
+    """Raises HttpError 409 if a key has changed. Errors say how many keys are `done` already."""
+    try:
+        await api.kv.transaction([step.operation() for step in steps])
+    except TransactionFailed as error:
+        text = f"a key was changed in the meantime; {_state(done, count)}; try again"
+        raise HttpError(409, text) from error
+    except RegistryError as error:
+        if not done:
+            raise
+        raise HttpError(to_response(error).status, f"{error} ({_state(done, count)})") from error
 
 
 def _state(done: int, count: int) -> str:
@@ -470,7 +428,6 @@ _ROLL_BACK = Operation(
         *_NO_HISTORY,
         Refusal(409, "a key was changed in the meantime; …; try again"),
         Refusal(503, "the history is a little behind; try again"),
-        Refusal(503, "the agent does not answer: …"),
     ),
 )
 

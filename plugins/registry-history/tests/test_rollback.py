@@ -14,37 +14,35 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from registry_history.commands import difference_lines
-from registry_history.rollback import OPERATIONS_MAX, Present, Step, plan, transactions
+from registry_history.rollback import OPERATIONS_MAX, Step, plan, transactions
 from registry_history.settings import HistorySettings
 from registry_history.store import Version
+
+from registry.plugin_api import Entry, KeyOperation
 
 
 def version(value: bytes, flags: int = 0) -> Version:
     return Version(key=b"k", index=3, modify_index=3, time_ms=0, value=value, flags=flags)
 
 
+def entry(value: bytes, flags: int = 0) -> Entry:
+    return Entry(key="k", value=value, flags=flags, modify_index=7)
+
+
 @pytest.mark.parametrize(
     ("now", "then", "operation"),
     [
-        (Present(b"1", 0, 7), version(b"1"), None),
-        (
-            Present(b"1", 0, 7),
-            version(b"2", 5),
-            {"Verb": "cas", "Key": "k", "Index": 7, "Value": "Mg==", "Flags": 5},
-        ),
-        (
-            Present(b"1", 1, 7),
-            version(b"1"),
-            {"Verb": "cas", "Key": "k", "Index": 7, "Value": "MQ==", "Flags": 0},
-        ),
-        (None, version(b""), {"Verb": "cas", "Key": "k", "Index": 0, "Value": "", "Flags": 0}),
-        (Present(b"1", 0, 7), None, {"Verb": "delete-cas", "Key": "k", "Index": 7}),
+        (entry(b"1"), version(b"1"), None),
+        (entry(b"1"), version(b"2", 5), KeyOperation("cas", "k", b"2", flags=5, index=7)),
+        (entry(b"1", 1), version(b"1"), KeyOperation("cas", "k", b"1", flags=0, index=7)),
+        (None, version(b""), KeyOperation("cas", "k", b"", flags=0, index=0)),
+        (entry(b"1"), None, KeyOperation("delete-cas", "k", index=7)),
     ],
     ids=["same", "value", "flags", "gone", "new"],
 )
-def test_plan(now: Present | None, then: Version | None, operation: Any) -> None:
+def test_plan(now: Entry | None, then: Version | None, operation: KeyOperation | None) -> None:
     steps = plan({"k": now} if now else {}, {"k": then} if then else {})
-    assert [step.operation() for step in steps] == ([{"KV": operation}] if operation else [])
+    assert [step.operation() for step in steps] == ([operation] if operation else [])
 
 
 def test_steps_use_as_few_transactions_as_possible() -> None:

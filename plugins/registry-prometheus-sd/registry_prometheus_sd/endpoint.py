@@ -1,173 +1,113 @@
-"""`GET /v1/prometheus/sd`: requests the services from the agent and converts them to targets.
+"""`GET /v1/prometheus/sd`: reads the services with the client's rights, and converts them.
 
-Every request queries each service, so a response is never older than the agent's data. The
-conversion is cached as long as the response for the service stays the same.
+Every request reads each service, so a response is never older than the agent's data. The
+conversion is cached as long as the instances of the service stay the same.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
-import time
-from collections.abc import Hashable
+from collections.abc import Sequence
 
-import httpx
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from registry.client import key_path
+from registry.errors import PermissionDenied, TokenNotFound
 from registry.hooks import PluginContext
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import Answer, Operation, Parameter, Refusal
+from registry.http.queries import INSTANCE_CHOICE, InstanceChoice
+from registry.plugin_api import Api
 from registry.values.bounded_dict import BoundedDict
+from registry.values.catalog import InstanceHealth
 
-from .settings import Settings
 from .targets import target_group
 
 PATH = "/v1/prometheus/sd"
 
-#: Maximum number of concurrent requests to the agent.
+#: Maximum number of concurrent reads for one request.
 CONCURRENT_MAX = 16
 
 #: Maximum size of the cached targets, and the memory around those of one service.
 CACHED_BYTES_MAX, _ENTRY_BYTES = 32 << 20, 1000
-
-#: Parameters that are passed on to the API.
-PASSED_ON = ("tag", "node-meta", "filter", "passing", "stale", "consistent")
-TOKEN_HEADERS = ("x-consul-token", "authorization")
 
 OPERATION = Operation(
     summary="List instances of services as targets of Prometheus",
     about="In the format of `http_sd_configs`, with the labels of `consul_sd_configs`.",
     parameters=(
         Parameter("service", "Only this service; default: all.", repeated=True),
-        Parameter(
-            "tag", "Only instances with this tag, or with all of several tags.", repeated=True
-        ),
-        Parameter("node-meta", "Only nodes with this metadata, `key:value`.", repeated=True),
-        Parameter("filter", "Only instances that match this expression."),
-        Parameter("passing", "Only instances with all checks passing."),
-        Parameter("dc", "The datacenter to query."),
-        Parameter("stale", "Allow any server to answer, possibly with old data."),
-        Parameter("consistent", "The leader first confirms its leadership."),
+        *INSTANCE_CHOICE,
     ),
     answers=(Answer({"type": "array"}, "Groups of targets"),),
     refusals=(Refusal(400, "…"), Refusal(403, "…"), Refusal(500, "…"), Refusal(503, "…")),
 )
 
 
-class CachedTargets(msgspec.Struct, frozen=True):
-    """The converted targets of a service, valid for one index."""
-
-    index: str
-    until: float
-    groups: tuple[msgspec.Raw, ...]
-
-
 class Endpoint:
     """The handler and its cache. Use it only on the plugin's event loop."""
 
     def __init__(self) -> None:
-        self._context: PluginContext | None = None
-        self._cache = BoundedDict[Hashable, CachedTargets](CACHED_BYTES_MAX)
-        self._request_slots = asyncio.Semaphore(CONCURRENT_MAX)
+        self._separator: str | None = None
+        #: Target groups by a digest of their instances, so clients with any rights can share them.
+        self._cache = BoundedDict[bytes, tuple[msgspec.Raw, ...]](CACHED_BYTES_MAX)
         #: Number of conversions, that is, cache misses.
         self.conversions = 0
 
     def configure(self, context: PluginContext) -> None:
         """Use the current settings, and clear the cache."""
-        self._context = context
+        self._separator = context.settings.tag_separator
         self._cache = BoundedDict(CACHED_BYTES_MAX)
 
     async def serve(self, request: Request) -> Response:
-        if self._context is None:
+        if self._separator is None:
             raise HttpError(503, "prometheus-sd: the agent is starting")
-        api: ApiRequest = request.state.api_request
-        search = _Search(self._context, api)
-        names = sorted(set(api.query.get_all("service"))) or await search.services()
-        if len(names) > CONCURRENT_MAX and "service" in api.query:
-            # Each name costs a request, so leave out those that a caller has made up.
-            known = {name.lower() for name in await search.services()}
-            names = [name for name in names if name.lower() in known]
-        try:
-            async with asyncio.TaskGroup() as group:
-                found = [group.create_task(self._groups(search, name)) for name in names if name]
-        except ExceptionGroup as problems:
-            raise problems.exceptions[0] from None
-        groups = [each for task in found for each in task.result()]
+        api: Api = request.state.api
+        asked: ApiRequest = request.state.api_request
+        choice = await InstanceChoice.of(asked)
+        names = await _names(api, set(asked.query.get_all("service")), set(choice.tags))
+        groups: list[msgspec.Raw] = []
+        for start in range(0, len(names), CONCURRENT_MAX):
+            reads = (
+                _instances(api, choice, name) for name in names[start : start + CONCURRENT_MAX]
+            )
+            try:
+                async with asyncio.TaskGroup() as group:
+                    found = list(map(group.create_task, reads))
+            except ExceptionGroup as errors:
+                raise errors.exceptions[0] from None
+            groups += (each for task in found for each in self._groups(task.result()))
         return Response(msgspec.json.encode(groups), media_type="application/json")
 
-    async def _groups(self, search: _Search, service: str) -> tuple[msgspec.Raw, ...]:
-        async with search.slots, self._request_slots:
-            index, body = await search.get(key_path("/v1/health/service", service))
-        key, now = (service, search.key), time.monotonic()
-        # The same index has other instances after the rights of the token have changed.
-        index += hashlib.blake2b(body, digest_size=16).hexdigest()
-        cached = self._cache.use(key)
-        if cached is None or cached.index != index or now >= cached.until:
-            settings: Settings = search.context.settings
-            cached = CachedTargets(
-                index, now + settings.cache_s, _convert(body, settings.tag_separator)
-            )
+    def _groups(self, instances: Sequence[InstanceHealth]) -> tuple[msgspec.Raw, ...]:
+        assert self._separator is not None
+        digest = hashlib.blake2b(msgspec.msgpack.encode(instances), digest_size=16).digest()
+        if (groups := self._cache.use(digest)) is None:
+            targets = (target_group(each, self._separator) for each in instances)
+            groups = tuple(msgspec.Raw(msgspec.json.encode(each)) for each in targets)
             self.conversions += 1
-            size_bytes = _ENTRY_BYTES + 4 * len(service) + sum(map(len, cached.groups))
-            self._cache.put(key, cached, size_bytes)
-        return cached.groups
+            self._cache.put(digest, groups, _ENTRY_BYTES + sum(map(len, groups)))
+        return groups
 
 
-class _Search:
-    """The parameters of one request, and its requests to the agent."""
-
-    def __init__(self, context: PluginContext, request: ApiRequest) -> None:
-        query = request.query
-        self.context = context
-        #: A request with thousands of services must not queue them all before other requests.
-        self.slots = asyncio.Semaphore(CONCURRENT_MAX)
-        self._dc = [("dc", value) for value in query.get_all("dc")[:1]]
-        self._tags = set(query.get_all("tag"))
-        self._parameters = [
-            *self._dc,
-            *((name, value) for name in PASSED_ON for value in query.get_all(name)),
-        ]
-        self._headers = {
-            name: request.headers[name] for name in TOKEN_HEADERS if name in request.headers
-        }
-        if token := query.get("token"):
-            self._headers["x-consul-token"] = token
-        #: A digest of everything that can make the response for the same service differ.
-        self.key = hashlib.blake2b(repr((self._parameters, self._headers)).encode()).digest()
-
-    async def services(self) -> list[str]:
-        """Return the names of all services with the requested tags."""
-        _, body = await self._ask("/v1/catalog/services", self._dc)
-        found = msgspec.json.decode(body, type=dict[str, list[str]])
-        return sorted(name for name, tags in found.items() if self._tags <= set(tags))
-
-    async def get(self, path: str) -> tuple[str, bytes]:
-        return await self._ask(path, self._parameters)
-
-    async def _ask(self, path: str, parameters: list[tuple[str, str]]) -> tuple[str, bytes]:
-        """Return the index and the body of a response.
-
-        Raises `HttpError` with the error text of the API.
-        """
-        try:
-            answer = await self.context.client.get(
-                path, params=httpx.QueryParams(tuple(parameters)), headers=self._headers
-            )
-        except httpx.InvalidURL as error:
-            raise HttpError(400, f"prometheus-sd: cannot ask for this service: {error}") from error
-        except httpx.HTTPError as problem:
-            reason = str(problem) or type(problem).__name__
-            raise HttpError(503, f"prometheus-sd: the agent does not answer: {reason}") from problem
-        if not answer.is_success:
-            raise HttpError(answer.status_code, answer.text)
-        return answer.headers.get("x-consul-index", ""), answer.content
+async def _names(api: Api, named: set[str], tags: set[str]) -> list[str]:
+    """Return the services to read, in order: those that are named, or else all with the tags."""
+    if 0 < len(named) <= CONCURRENT_MAX:
+        return sorted(named - {""})
+    known = [name for name, has in (await api.catalog.services()).items() if tags <= set(has)]
+    if not named:
+        return sorted(known)
+    # Each name costs a read, so leave out those that a caller has made up.
+    folded = set(map(str.lower, known))
+    return sorted(name for name in named if name.lower() in folded)
 
 
-def _convert(body: bytes, separator: str) -> tuple[msgspec.Raw, ...]:
-    return tuple(
-        msgspec.Raw(msgspec.json.encode(target_group(instance, separator)))
-        for instance in msgspec.json.decode(body)
-    )
+async def _instances(api: Api, choice: InstanceChoice, name: str) -> Sequence[InstanceHealth]:
+    """Like `/v1/health/service/`, return no instances of a service that is hidden."""
+    try:
+        return await choice.instances(api, name)
+    except TokenNotFound:
+        raise
+    except PermissionDenied:
+        return ()

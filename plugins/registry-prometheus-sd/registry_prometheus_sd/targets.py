@@ -1,4 +1,4 @@
-"""Convert service instances from `/v1/health/service/` to Prometheus targets.
+"""Convert service instances to Prometheus targets.
 
 The labels have the names and values of Prometheus's own `consul_sd_configs`, so that existing
 relabelling rules continue to work.
@@ -10,45 +10,47 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from registry.values.catalog import Check, InstanceHealth
+
 _NO_LABEL = re.compile(r"[^a-zA-Z0-9_]")
 
 #: Ids of the checks that put a node or a service into maintenance.
 _MAINTENANCE = ("_node_maintenance", "_service_maintenance:")
 
 
-def target_group(instance: Mapping[str, Any], separator: str) -> dict[str, Any]:
+def target_group(instance: InstanceHealth, separator: str) -> dict[str, Any]:
     """Return a target group with one instance."""
-    node, service = instance["Node"], instance["Service"]
-    host = service["Address"] or node["Address"]
+    node, service = instance.node, instance.service
+    host = service.address or node.address
     labels = {
-        "address": node["Address"],
-        "dc": node["Datacenter"],
-        "health": health(instance["Checks"] or ()),
+        "address": node.address,
+        "dc": node.datacenter,
+        "health": health(instance.checks),
         "namespace": "",
-        "node": node["Node"],
+        "node": node.node,
         "partition": "",
-        "service": service["Service"],
-        "service_address": service["Address"],
-        "service_id": service["ID"],
-        "service_port": str(service["Port"]),
-        "tags": _tags(service["Tags"] or (), separator),
-        **_named("metadata", node["Meta"]),
-        **_named("service_metadata", service["Meta"]),
-        **_named("tagged_address", node["TaggedAddresses"]),
+        "service": service.name,
+        "service_address": service.address,
+        "service_id": service.id,
+        "service_port": str(service.port),
+        "tags": _tags(service.tags or (), separator),
+        **_named("metadata", node.meta),
+        **_named("service_metadata", service.meta),
+        **_named("tagged_address", node.tagged_addresses),
     }
     return {
-        "targets": [f"[{host}]:{service['Port']}" if ":" in host else f"{host}:{service['Port']}"],
+        "targets": [f"[{host}]:{service.port}" if ":" in host else f"{host}:{service.port}"],
         "labels": {f"__meta_consul_{name}": value for name, value in labels.items()},
     }
 
 
-def health(checks: Iterable[Mapping[str, Any]]) -> str:
+def health(checks: Iterable[Check]) -> str:
     """Return the worst status of the checks; "maintenance" is worse than all others."""
     states = set()
     for check in checks:
-        if check["CheckID"] == _MAINTENANCE[0] or check["CheckID"].startswith(_MAINTENANCE[1]):
+        if check.check_id == _MAINTENANCE[0] or check.check_id.startswith(_MAINTENANCE[1]):
             return "maintenance"
-        states.add(check["Status"])
+        states.add(check.status)
     return next((state for state in ("critical", "warning") if state in states), "passing")
 
 

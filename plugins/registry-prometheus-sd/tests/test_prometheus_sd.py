@@ -2,51 +2,46 @@
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import httpx
-import msgspec
 import pytest
+from msgspec.structs import replace
 from starlette.requests import Request
 
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from registry_prometheus_sd.endpoint import Endpoint
-from registry_prometheus_sd.settings import Settings
+import registry_prometheus_sd
+from registry_prometheus_sd.endpoint import CONCURRENT_MAX, PATH, Endpoint
 from registry_prometheus_sd.targets import health, target_group
 
-from registry.http.api import ApiRequest, HttpError
-from registry.http.query_string import Parameters
+from registry.http.api import HttpError
+from registry.testing.in_process import agent_in_process
+from registry.values.catalog import Check, InstanceHealth, Node, Service
 
-NODE = {
-    "Node": "n1",
-    "Address": "10.0.0.1",
-    "Datacenter": "dc1",
-    "TaggedAddresses": {"lan_ipv4": "10.0.0.1"},
-    "Meta": {"rack-no": "r1"},
-}
-SERVICE = {
-    "ID": "web-1",
-    "Service": "web",
-    "Tags": ["v1", "metrics"],
-    "Address": "10.0.0.9",
-    "Port": 80,
-    "Meta": {"path": "/m"},
-}
+NODE = Node(
+    node="n1",
+    address="10.0.0.1",
+    datacenter="dc1",
+    tagged_addresses={"lan_ipv4": "10.0.0.1"},
+    meta={"rack-no": "r1"},
+)
+SERVICE = Service(
+    id="web-1", name="web", tags=("v1", "metrics"), address="10.0.0.9", port=80, meta={"path": "/m"}
+)
 
 
-def instance(**service: Any) -> dict[str, Any]:
-    return {"Node": NODE, "Service": {**SERVICE, **service}, "Checks": []}
+def instance(**service: Any) -> InstanceHealth:
+    return InstanceHealth(NODE, replace(SERVICE, **service), [])
 
 
-def check(status: str, check_id: str = "c") -> dict[str, Any]:
-    return {"CheckID": check_id, "Status": status}
+def check(status: str, check_id: str = "c") -> Check:
+    return Check(check_id=check_id, status=status)
 
 
 def test_a_target() -> None:
@@ -74,9 +69,9 @@ def test_a_target() -> None:
 @pytest.mark.parametrize(
     ("service", "expected"),
     [
-        ({"Address": ""}, "10.0.0.1:80"),
-        ({"Address": "web.test", "Port": 0}, "web.test:0"),
-        ({"Address": "fe80::1"}, "[fe80::1]:80"),
+        ({"address": ""}, "10.0.0.1:80"),
+        ({"address": "web.test", "port": 0}, "web.test:0"),
+        ({"address": "fe80::1"}, "[fe80::1]:80"),
     ],
     ids=["of the node", "name", "IPv6"],
 )
@@ -85,7 +80,7 @@ def test_addresses(service: dict[str, Any], expected: str) -> None:
 
 
 def test_no_tags_and_no_metadata() -> None:
-    labels = target_group(instance(Tags=None, Meta=None), ",")["labels"]
+    labels = target_group(instance(tags=None, meta=None), ",")["labels"]
     assert labels["__meta_consul_tags"] == ""
     assert not [name for name in labels if name.startswith("__meta_consul_service_metadata")]
     assert target_group(instance(), ";")["labels"]["__meta_consul_tags"] == ";v1;metrics;"
@@ -102,136 +97,62 @@ def test_no_tags_and_no_metadata() -> None:
     ],
     ids=["none", "warning", "critical", "node", "service"],
 )
-def test_health(checks: list[dict[str, Any]], expected: str) -> None:
+def test_health(checks: list[Check], expected: str) -> None:
     assert health(checks) == expected
 
 
-class Agent:
-    """A fake agent that returns services by name and records the requests."""
-
-    def __init__(self) -> None:
-        self.services = {"web": [instance()], "a b/c": [instance(ID="x", Tags=[])]}
-        self.index = 5
-        self.asked: list[httpx.Request] = []
-
-    def __call__(self, request: httpx.Request) -> httpx.Response:
-        self.asked.append(request)
-        headers = {"X-Consul-Index": str(self.index)}
-        if request.url.path == "/v1/catalog/services":
-            tags = {name: list[str]() for name in self.services} | {"web": ["v1", "metrics"]}
-            return httpx.Response(200, json=tags, headers=headers)
-        if "filter" in request.url.params:
-            return httpx.Response(400, text="what filter?")
-        name = request.url.path.removeprefix("/v1/health/service/")
-        return httpx.Response(200, json=self.services.get(name, []), headers=headers)
+@asynccontextmanager
+async def agent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> AsyncIterator[tuple[httpx.AsyncClient, Endpoint]]:
+    """An agent with the services "web" and "a b/c" on nodes in two racks."""
+    monkeypatch.setattr(registry_prometheus_sd, "_endpoint", endpoint := Endpoint())
+    async with agent_in_process({"prometheus-sd": registry_prometheus_sd}) as running:
+        await register(running.http, "r1", ID="web-1", Service="web", Tags=["v1", "metrics"])
+        await register(running.http, "r2", ID="x", Service="a b/c")
+        yield running.http, endpoint
 
 
-@pytest.fixture
-def agent() -> Agent:
-    return Agent()
+async def register(http: httpx.AsyncClient, rack: str, **service: Any) -> None:
+    node = {"Node": rack, "Address": "10.0.0.1", "NodeMeta": {"rack": rack}}
+    (await http.put("/v1/catalog/register", json={**node, "Service": service})).raise_for_status()
 
 
-@pytest.fixture
-async def context(agent: Agent) -> AsyncIterator[Any]:
-    transport = httpx.MockTransport(agent)
-    async with httpx.AsyncClient(transport=transport, base_url="http://agent") as client:
-        yield SimpleNamespace(settings=Settings(), client=client)
+async def ids(http: httpx.AsyncClient, query: str) -> list[str]:
+    groups = (await http.get(f"{PATH}?{query}")).raise_for_status().json()
+    found = [each["labels"]["__meta_consul_service_id"] for each in groups]
+    return [each for each in found if each != "consul"]
 
 
-@pytest.fixture
-def endpoint(context: Any) -> Endpoint:
-    endpoint = Endpoint()
-    endpoint.configure(context)
-    return endpoint
+async def test_parameters_select_the_instances(monkeypatch: pytest.MonkeyPatch) -> None:
+    made_up = "&".join(f"service=no{number}" for number in range(CONCURRENT_MAX))
+    expected = {
+        "": ["x", "web-1"],
+        "service=web": ["web-1"],
+        "service=a+b/c&service=gone": ["x"],
+        f"service=WEB&{made_up}": ["web-1"],
+        "tag=v1&tag=metrics&passing&stale": ["web-1"],
+        "service=web&tag=v2": [],
+        "node-meta=rack:r2&dc=dc1": ["x"],
+        "filter=Service.ID==x": ["x"],
+    }
+    async with agent(monkeypatch) as (http, _):
+        assert {query: await ids(http, query) for query in expected} == expected
+        assert (await http.get(f"{PATH}?dc=dc2")).text == "No path to datacenter"
+        assert "boolean expression" in (await http.get(f"{PATH}?filter==")).text
 
 
-def request(*query: tuple[str, str], **headers: str) -> Request:
-    async def no_body(limit: int | None) -> bytes:
-        return b""
-
-    api = ApiRequest(
-        agent=SimpleNamespace(),  # type: ignore[arg-type]
-        method="GET",
-        path="/v1/prometheus/sd",
-        argument="",
-        query=Parameters([(name, value.encode()) for name, value in query]),
-        headers=headers,
-        read_body=no_body,
-    )
-    return Request({"type": "http", "state": {"api": api}})
+async def test_a_service_is_converted_again_after_a_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with agent(monkeypatch) as (http, endpoint):
+        for _ in range(3):
+            assert await ids(http, "service=web") == ["web-1"]
+        assert endpoint.conversions == 1
+        await register(http, "r1", ID="web-2", Service="web")
+        assert await ids(http, "service=web") == ["web-1", "web-2"]
+        assert endpoint.conversions == 2
 
 
-async def ids(endpoint: Endpoint, *query: tuple[str, str], **headers: str) -> list[str]:
-    answer = await endpoint.serve(request(*query, **headers))
-    assert (answer.status_code, answer.media_type) == (200, "application/json")
-    return [each["labels"]["__meta_consul_service_id"] for each in json.loads(answer.body)]
-
-
-async def test_the_endpoint_returns_all_or_the_named_services(endpoint: Endpoint) -> None:
-    assert await ids(endpoint) == ["x", "web-1"]
-    assert await ids(endpoint, ("service", "web")) == ["web-1"]
-    assert await ids(endpoint, ("service", "a b/c"), ("service", "gone")) == ["x"]
-
-
-async def test_parameters_and_token_are_passed_on(endpoint: Endpoint, agent: Agent) -> None:
-    query = [
-        ("tag", "v1"),
-        ("tag", "metrics"),
-        ("passing", ""),
-        ("dc", "dc2"),
-        ("node-meta", "a:b"),
-    ]
-    assert await ids(endpoint, *query, **{"x-consul-token": "t"}) == ["web-1"]
-    services, web = agent.asked
-    assert str(services.url) == "http://agent/v1/catalog/services?dc=dc2"
-    assert web.url.path == "/v1/health/service/web"
-    assert sorted(web.url.params.multi_items()) == sorted(query)
-    assert services.headers["x-consul-token"] == web.headers["x-consul-token"] == "t"
-
-
-async def test_a_new_index_converts_a_service_again(endpoint: Endpoint, agent: Agent) -> None:
-    for _ in range(3):
-        assert await ids(endpoint, ("service", "web")) == ["web-1"]
-    assert endpoint.conversions == 1
-    # Requests with other parameters or credentials do not share the cached result.
-    await ids(endpoint, ("service", "web"), ("passing", ""))
-    await ids(endpoint, ("service", "web"), authorization="Bearer t")
-    assert endpoint.conversions == 3
-    agent.services["web"].append(instance(ID="web-2"))
-    agent.index += 1
-    assert await ids(endpoint, ("service", "web")) == ["web-1", "web-2"]
-    assert endpoint.conversions == 4
-
-
-async def test_cached_targets_expire(endpoint: Endpoint, context: Any) -> None:
-    context.settings = Settings(cache_s=0)
-    endpoint.configure(context)
-    await ids(endpoint, ("service", "web"))
-    await ids(endpoint, ("service", "web"))
-    assert endpoint.conversions == 2
-
-
-async def test_errors_of_the_api_are_returned(endpoint: Endpoint) -> None:
-    with pytest.raises(HttpError, match="what filter") as caught:
-        await endpoint.serve(request(("filter", "=")))
-    assert caught.value.status == 400
-
-
-async def test_an_unreachable_agent_returns_503(context: Any) -> None:
-    def refuse(request: httpx.Request) -> httpx.Response:
-        raise httpx.ConnectError("refused")
-
-    endpoint = Endpoint()
+async def test_a_request_before_the_start_gets_503() -> None:
     with pytest.raises(HttpError, match="starting") as caught:
-        await endpoint.serve(request())
+        await Endpoint().serve(Request({"type": "http"}))
     assert caught.value.status == 503
-    context.client = httpx.AsyncClient(transport=httpx.MockTransport(refuse), base_url="http://a")
-    endpoint.configure(context)
-    with pytest.raises(HttpError, match="does not answer: refused") as caught:
-        await endpoint.serve(request())
-    assert caught.value.status == 503
-
-
-def test_invalid_settings_are_rejected() -> None:
-    with pytest.raises(msgspec.ValidationError, match="<= 300"):
-        msgspec.convert({"cache_s": 301}, Settings)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from registry.hooks import ChangeSink, PluginContext, hookimpl
+from registry.plugin_api import Rule
 
 from .sending import Webhook
 from .settings import Settings
@@ -15,6 +16,11 @@ _webhook = Webhook()
 @hookimpl
 def registry_settings() -> type[Settings]:
     return Settings
+
+
+@hookimpl
+def registry_permissions(settings: Settings) -> list[Rule]:
+    return settings.rules()
 
 
 @hookimpl

@@ -99,10 +99,7 @@ class Webhook:
                 await self._ready.wait()
         except TimeoutError:
             raise DeliveryFailed("the plugin is not started") from None
-        token = self._context.settings.token
-        if self._context.config["acl"]["enabled"] and not token:
-            raise DeliveryFailed("access control is on, so the setting `token` is required")
-        rights = await self._context.rights(token)
+        rights = await self._context.api.rights()
         assert self._sender is not None
         if readable := [change for change in changes if _is_readable(change, rights)]:
             await self._sender.send(readable)

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from registry.hooks import Secret
+from registry.plugin_api import Rule
 from registry.urls import INVALID_URL, shown_url
 
 from .signing import SIGNATURE_HEADER, TIMESTAMP_HEADER
@@ -36,8 +37,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: Maximum number of changes in one request.
     batch_max: Annotated[int, msgspec.Meta(ge=1, le=500)] = 100
     proxy: str = ""
-    #: Required with access control on: only changes that this token may read are sent.
-    token: str = ""
 
     def __post_init__(self) -> None:
         try:
@@ -50,6 +49,17 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         for name in self.headers:
             if name.lower() in OWN_HEADERS:
                 raise ValueError(f"the header {name} is set by the plugin itself")
+
+    def rules(self) -> list[Rule]:
+        """Return the rights for the changes that are sent."""
+        rules = []
+        if "kv" in self.kinds:
+            rules += [Rule("key", "read", prefix=prefix) for prefix in self.prefixes or ("",)]
+        if set(self.kinds) - {"kv"}:
+            rules.append(Rule("node", "read"))
+        if {"service", "check"} & set(self.kinds):
+            rules.append(Rule("service", "read"))
+        return rules
 
     @property
     def place(self) -> str:

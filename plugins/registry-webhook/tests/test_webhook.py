@@ -250,8 +250,7 @@ async def test_changes_wait_for_the_start_and_follow_the_settings(
         node_name="n1",
         datacenter="dc1",
         logger=sending.logger,
-        config={"acl": {"enabled": False}},
-        rights=AsyncMock(return_value=ALL_RIGHTS),
+        api=SimpleNamespace(rights=AsyncMock(return_value=ALL_RIGHTS)),
     )
     await webhook.configure(context)
     await webhook.deliver([change(1)])

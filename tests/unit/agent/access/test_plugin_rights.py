@@ -126,12 +126,12 @@ async def test_schemas_that_cannot_be_read_let_no_write_pass(
         await until(lambda: answers(400))
 
 
-async def test_the_webhook_sends_what_its_token_may_read(load: Load) -> None:
+async def test_the_webhook_sends_what_it_declares(load: Load) -> None:
     async with closed_agent(load("webhook")) as agent:
         with Stub() as receiver:
             receiver.answers["POST /"] = (204, b"")
-            token = await agent.grant("key:visible:read")
-            settings = {"url": f"http://{receiver.address}/", "secret": "x" * 16, "token": token}
+            settings: dict[str, object] = {"url": f"http://{receiver.address}/", "secret": "x" * 16}
+            settings |= {"kinds": ["kv"], "prefixes": ["vis"]}
             agent.running.write_config(
                 "hook.json", {"plugins": {"settings": {"webhook": settings}}}
             )
@@ -140,3 +140,5 @@ async def test_the_webhook_sends_what_its_token_may_read(load: Load) -> None:
             await until(lambda: "visible" in str(receiver.requests))
             assert "payroll" not in str(receiver.requests)
             assert "serfHealth" not in str(receiver.requests)
+            declared = agent.running.report("webhook")["Permissions"]
+            assert declared == ['key_prefix "vis" { policy = "read" }']
