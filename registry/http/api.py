@@ -256,8 +256,10 @@ class Routes:
     `/v1/openapi.json` is made from them.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, **common: Any) -> None:
+        """`common` sets fields of every `Operation`."""
         self.table: dict[str, dict[str, Route]] = {}
+        self._common = common
 
     def add(
         self, method: str, pattern: str, *parts: Part, **more: Any
@@ -275,6 +277,7 @@ class Routes:
             returned = hints.get("return", ApiResponse)
             if not operations and (parts or returned is not ApiResponse):
                 operations = (_operation(function.__doc__ or "", returned, parts, more),)
+            operations = tuple(msgspec.structs.replace(each, **self._common) for each in operations)
             methods = self.table.setdefault(pattern, {})
             others = methods[method].operations if method in methods else ()
             handler = _handler(function, returned)

@@ -37,7 +37,6 @@ from registry.http.params import ABSENT, DATACENTER, PRETTY
 from registry.http.pipeline import RESTRICTED
 from registry.http.routing import RoutedPattern, Router
 from registry.http.subjects import BLOCKED
-from registry.http.targets import NAMESPACED
 
 PATH: Final = "/v1/openapi.json"
 
@@ -180,7 +179,7 @@ def forms_of(endpoints: Iterable[RoutedPattern]) -> Iterator[tuple[str, str, Ope
     for endpoint in endpoints:
         for method in _METHODS:
             for form in endpoint.operations.get(method, ()):
-                completed = _completed(endpoint.pattern, form)
+                completed = _completed(form)
                 yield endpoint.pattern + form.path_template(), method, completed
 
 
@@ -197,9 +196,9 @@ def default_operation(path: str, endpoint: object) -> Operation:
     )
 
 
-def _completed(pattern: str, form: Operation) -> Operation:
+def _completed(form: Operation) -> Operation:
     parameters, refusals = [*form.parameters, PRETTY], list(_BY_PIPELINE)
-    if pattern.startswith(NAMESPACED):
+    if form.is_namespaced:
         parameters.extend(ABSENT)
     if form.path:
         refusals.extend(_BY_ROUTER)

@@ -299,6 +299,10 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     #: Parameters that only some bodies use. The pipeline leaves them to the handler.
     conditional: tuple[Parameter, ...] = ()
     guard: Guard | None = None
+    #: Whether its data has namespaces, partitions or peers in Consul. Such a scope is rejected.
+    is_namespaced: bool = False
+    #: Whether an id in the path may be a credential, which logs must not show in full.
+    has_secret_ids: bool = False
 
     def path_template(self) -> str:
         return "".join(part if isinstance(part, str) else f"{{{part.name}}}" for part in self.path)

@@ -50,28 +50,6 @@ from registry.values.absent_features import DEFAULT_SCOPE
 #: do not all return at the same time.
 JITTER_FRACTION = 16
 
-#: Endpoints whose data has namespaces, partitions or peers in Consul. They reject such a scope.
-NAMESPACED = (
-    "/v1/kv/",
-    "/v1/session/",
-    "/v1/catalog/",
-    "/v1/health/",
-    "/v1/agent/service",
-    "/v1/agent/check",
-    "/v1/agent/maintenance",
-    "/v1/agent/health/",
-    "/v1/config",
-    "/v1/internal/ui/",
-    "/v1/txn",
-    "/v1/query",
-    "/v1/acl/",
-    "/v1/coordinate/",
-    "/v1/agent/members",
-    "/v1/agent/join/",
-    "/v1/agent/force-leave/",
-    "/v1/stream",
-)
-
 _ABSENT_HEADERS: Mapping[str, tuple[str, str]] = {
     "x-consul-namespace": ("X-Consul-Namespace", NO_NAMESPACES),
     "x-consul-partition": ("X-Consul-Partition", NO_PARTITIONS),
@@ -88,7 +66,7 @@ _DISCOVERY = ("/v1/catalog", "/v1/health")
 
 def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
     """Return the request with its target. Raise `HttpError` if a parameter is invalid."""
-    if request.pattern.startswith(NAMESPACED):
+    if forms and forms[0].is_namespaced:
         _validate_no_namespace(request)
     agent = request.agent
     names = request.query.names

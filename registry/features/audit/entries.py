@@ -34,8 +34,6 @@ _UUID: Final = re.compile(r"([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.I
 _SECRET_ARGUMENTS: Final = ("/v1/acl/destroy/", "/v1/acl/info/", "/v1/acl/clone/")
 #: These take an accessor, which is easily confused with the secret.
 _ACCESSOR_ARGUMENTS: Final = ("/v1/acl/token/", "/v1/acl/rules/translate/", "/v1/acl/suggest/")
-#: The id of a prepared query allows its use, with the token that the query has captured.
-_SHORTENED_IDS: Final = ("/v1/acl/", "/v1/query/", "/v1/agent/token/")
 #: Parameters that may contain a credential, or a stored value to search for.
 _SECRET_PARAMETER: Final = re.compile(
     "^text$|token|secret|password|accessor|^filter$|^q$", re.IGNORECASE
@@ -52,7 +50,8 @@ def shown_endpoint(path: str, match: Match | None) -> str:
         pattern in _ACCESSOR_ARGUMENTS and not _UUID.fullmatch(argument.removesuffix("/clone"))
     ):
         return pattern + HIDDEN
-    return _UUID.sub(rf"\1-{HIDDEN}", path) if pattern.startswith(_SHORTENED_IDS) else path
+    forms = (form for each in match.endpoint.operations.values() for form in each)
+    return _UUID.sub(rf"\1-{HIDDEN}", path) if any(form.has_secret_ids for form in forms) else path
 
 
 def shown_parameters(query: Parameters, method: str, match: Match) -> Iterator[tuple[str, str]]:

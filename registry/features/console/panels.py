@@ -25,7 +25,7 @@ from registry.http.api import HTML_TYPE, ApiRequest, ApiResponse, HttpError, Rou
 from registry.http.operations import ARGUMENT, EACH, OPEN, OWN_NODE, Guard
 from registry.plugins.guards import GuardedPanel
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 
 @routes.get("/v1/internal/ui/panels", OPEN)

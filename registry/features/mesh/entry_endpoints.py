@@ -14,7 +14,7 @@ from registry.http.params import CAS, FILTER, KNOWN_DATACENTER, READ, WRITTEN
 from registry.http.reads import answer, ask, read_response
 from registry.http.targets import denial_first, write
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 
 class EntryObject(TypedDict):

@@ -24,7 +24,7 @@ from registry.http.shapes.overviews import SUMMARIES, encode_summaries
 from registry.http.shapes.views import View
 from registry.state.catalog.summaries import sum_up
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 GATEWAY = argument("gateway", "The name of the gateway.", "Missing gateway name")
 

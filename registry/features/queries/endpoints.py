@@ -95,7 +95,8 @@ from registry.state.base import ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.durations import MILLISECOND
 
-routes = Routes()
+# The id of a query allows its use, with the token that the query has captured.
+routes = Routes(is_namespaced=True, has_secret_ids=True)
 
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 

@@ -36,7 +36,7 @@ from registry.http.shapes.catalog_views import CheckView
 from registry.http.shapes.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 _CHECK = argument("check", "The id of the check.")
 _NOTE = Parameter("note", "Text to show as the check's output.")

@@ -253,6 +253,7 @@ def _local_statistics(agent: AgentFacade) -> dict[str, str]:
     _NO_SEGMENTS,
     _WAN_SEGMENT,
     Guard("node", EACH, "read"),
+    is_namespaced=True,
 )
 async def members(request: ApiRequest) -> ApiResponse:
     """List the members of the gossip pool."""
@@ -280,6 +281,7 @@ def _node_of(member: Member, wan: bool) -> str:
     *rejections("1 error occurred:\n\t* Failed to …", "… errors occurred:\n\t* Failed to …"),
     _NO_SERVER,
     AGENT_WRITE,
+    is_namespaced=True,
 )
 async def join(request: ApiRequest) -> None:
     """Join the gossip pool of another agent."""
@@ -304,6 +306,7 @@ async def join(request: ApiRequest) -> None:
     _NO_NODE,
     _NO_WAN,
     Guard("operator", "", "write"),
+    is_namespaced=True,
 )
 async def force_leave(request: ApiRequest) -> None:
     """Mark a failed member as left."""
@@ -352,7 +355,9 @@ _TOKEN = json_body({"type": "object", "properties": {"Token": TEXT}})
 _UNKNOWN_KIND = Refusal(404, 'Token "…" is unknown')
 
 
-@routes.put("/v1/agent/token/", _KIND, _TOKEN, ACL_DISABLED, _UNKNOWN_KIND, AGENT_WRITE)
+@routes.put(
+    "/v1/agent/token/", _KIND, _TOKEN, ACL_DISABLED, _UNKNOWN_KIND, AGENT_WRITE, has_secret_ids=True
+)
 async def set_token(request: ApiRequest) -> None:
     """Replace one of the agent's own tokens."""
     if not request.agent.config.acl.enabled:

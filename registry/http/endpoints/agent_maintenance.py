@@ -18,7 +18,7 @@ from registry.http.operations import (
 )
 from registry.http.params import ENABLE
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 
 _SERVICE = argument("service", "The id of the service.", "Missing service ID")

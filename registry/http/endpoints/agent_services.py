@@ -70,7 +70,7 @@ from registry.watch_views import NO_DEFINITION
 #: The logger of `registry.agent`, which also logs warnings about definitions from files.
 logger = logging.getLogger("registry.agent")
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 Definition = TypeVar("Definition")
 

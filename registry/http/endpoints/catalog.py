@@ -58,7 +58,7 @@ from registry.state.catalog.queries import (
     ServiceNodes,
 )
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 SERVICE = argument("service", "The name of the service.", "Missing service name")
 NODE_NAME = argument("node", "The name of the node.", "Missing node name")

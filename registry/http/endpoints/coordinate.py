@@ -32,7 +32,7 @@ from registry.state.catalog.coordinates import (
 )
 from registry.values.coordinates import DIMENSIONS, Coordinate
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 _INCOMPATIBLE = Refusal(500, "incompatible coordinate")
 _NODE = argument("node", "The name of the node.")

@@ -10,7 +10,7 @@ from registry.http.reads import answer, node_choice
 from registry.http.shapes.catalog_views import CheckView, InstanceView, check_view, instance_view
 from registry.state.catalog.health import ChecksInState, NodeChecks, ServiceChecks, ServiceHealth
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 PASSING = Parsed(
     "passing",

@@ -65,7 +65,7 @@ from registry.state.kv import (
 )
 from registry.state.locks import KvLock, KvUnlock
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 
 class KvEntryObject(TypedDict):

@@ -36,7 +36,7 @@ from registry.state.sessions import (
 from registry.values.durations import format_duration, parse_duration
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, ServiceCheck, Session
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 DEFAULT_LOCK_DELAY_NS: Final = 15_000_000_000
 DEFAULT_CHECK: Final = "serfHealth"

@@ -46,7 +46,7 @@ from registry.state.recent_queries import Changed, ChangedAfter
 from registry.tasks import task_group
 from registry.values import limits
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 T = TypeVar("T")
 

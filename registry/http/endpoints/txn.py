@@ -69,7 +69,7 @@ from registry.state.txn import (
 from registry.values.catalog import Check, Node, Service
 from registry.values.durations import MILLISECOND
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 _UNREADABLE: Final = Refusal(400, "Failed to parse body: …")
 _TOO_MANY: Final = Refusal(413, f"{TOO_MANY} (… > …)")

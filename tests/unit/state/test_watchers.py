@@ -312,5 +312,6 @@ def test_every_query_is_tested() -> None:
 def test_every_command_is_used() -> None:
     drawn = {type(command) for number in range(HISTORIES) for command in history(number)}
     drawn |= set(map(type, ACL_HISTORY))
-    tags = {str(command.__struct_config__.tag): command for command in SCHEMA.commands}
-    assert drawn == {tags[tag] for tag in tags if not tag.startswith(NEVER_DRAWN)}
+    tags = {str(kind.__struct_config__.tag) for kind in SCHEMA.commands}
+    wanted = {tag for tag in tags if not tag.startswith(NEVER_DRAWN)}
+    assert {kind.__struct_config__.tag for kind in drawn} == wanted

@@ -20,7 +20,7 @@ from registry.http.shapes.body_readers import (
 from registry.http.shapes.views import View, derived_from
 from registry.values.acl import AclReplicationStatus
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 _DONE: Final = Refusal(403, "Permission denied: ACL bootstrap no longer allowed (reset index: …)")
 

@@ -26,7 +26,7 @@ from registry.http.params import DATACENTER
 from registry.http.shapes.body_readers import fields, many, read_body, struct, text
 from registry.state.acl.grants import Grant, rights_of
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 #: Each token may ask, so the work for one request is limited.
 REQUESTS_MAX: Final = 256

@@ -22,7 +22,7 @@ from registry.http.shapes.views import View
 from registry.http.targets import write
 from registry.values.acl import Token
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 
 class LegacyTokenObject(View, frozen=True):

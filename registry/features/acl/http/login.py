@@ -45,7 +45,7 @@ from registry.http.targets import in_datacenter, write
 from registry.state.base import ReadOptions
 from registry.values.durations import format_duration
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 
 @derived_from(AclAuthMethod, "config")

@@ -34,7 +34,7 @@ from registry.http.shapes.body_readers import fields_of, read_body, text
 from registry.http.targets import write
 from registry.values.acl import AclLink, AclRole, Policy
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 BY_POLICY: Final = Parameter("policy", "List only those that link the policy with this id.")
 INVALID_LINKS: Final = rejections(

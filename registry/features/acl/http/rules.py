@@ -41,14 +41,24 @@ _BAD_ACCESS: Final = Refusal(400, "Bad request: Invalid access level for … res
 _RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, refusals=(_BAD_RULES, TOO_LARGE))
 
 
-@routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT)
+@routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT, is_namespaced=True, has_secret_ids=True)
 async def translate(request: ApiRequest) -> ApiResponse:
     """Rewrite legacy rules in the syntax of policies."""
     (await request.agent.rights()).validate("acl", "", "read")
     return await _translation((await request.body(RULES_LENGTH_MAX)).decode("utf-8", "replace"))
 
 
-@routes.get("/v1/acl/rules/translate/", ACCESSOR, *READ, PLAIN_TEXT, NOT_FOUND, NO_UUID, _NO_RULES)
+@routes.get(
+    "/v1/acl/rules/translate/",
+    ACCESSOR,
+    *READ,
+    PLAIN_TEXT,
+    NOT_FOUND,
+    NO_UUID,
+    _NO_RULES,
+    is_namespaced=True,
+    has_secret_ids=True,
+)
 async def translate_token(request: ApiRequest) -> ApiResponse:
     """Return the rules of a legacy token in the syntax of policies."""
     meta = await find_one(request, GetToken(accessor=ACCESSOR.of(request)))

@@ -15,7 +15,7 @@ from registry.http.shapes.body_readers import BodyError, fields_of, object_schem
 from registry.http.shapes.views import View
 from registry.values.acl import TemplatedPolicy, TemplateVariables
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 _NAME: Final = argument(
     "name", "The template, such as builtin/dns.", "Bad request: Missing templated policy Name"

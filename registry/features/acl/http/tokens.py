@@ -51,7 +51,7 @@ from registry.http.targets import in_datacenter, write
 from registry.state.base import ReadOptions
 from registry.values.acl import Token
 
-routes = AclRoutes()
+routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 
 ACCESSOR: Final = argument("accessor", "The token's accessor.", "Bad request: Missing token ID")
 _BY_ROLE: Final = Parameter("role", "List only those that link the role with this id.")

@@ -30,7 +30,7 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import NodeHealth, NodeOverview
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID, SERVERS_SERVICE_ID, Check
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 #: How long a response waits for the agent to carry out an action, in seconds.
 DONE_S: Final = 3.0

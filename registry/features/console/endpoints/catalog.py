@@ -26,7 +26,7 @@ from registry.state.catalog.health import AllHealth, NodeHealth
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices, sum_up
 from registry.values.catalog import InstanceHealth
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 
 @routes.get("/v1/internal/ui/nodes", *READ, FILTER)

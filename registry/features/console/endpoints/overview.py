@@ -24,7 +24,7 @@ from registry.state.catalog.queries import CountUsage
 from registry.state.recent import LastChange
 from registry.values.certificate_expiry import announced_expiries
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 CHANGES_MAX = 12
 EXPIRIES_MAX = 100

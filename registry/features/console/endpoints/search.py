@@ -14,7 +14,7 @@ from registry.http.operations import Parameter, Parsed, Refusal, one_of
 from registry.http.params import READ, parse_uint
 from registry.http.reads import ask, read_response
 
-routes = Routes()
+routes = Routes(is_namespaced=True)
 
 PLACES: Final = ("all", "names", "values")
 HITS_MAX: Final = 1000
