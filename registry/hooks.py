@@ -45,7 +45,6 @@ from registry.plugin_api import Api, PluginStore, Rule
 if TYPE_CHECKING:
     from asyncio import Task
 
-    from httpx import AsyncClient
     from starlette.routing import Mount, Route
 else:
     Mount = Route = Any  # the command line does not load Starlette
@@ -900,22 +899,6 @@ class PluginContext(Protocol):
     @property
     def store(self) -> PluginStore:
         """Replicated keys that only this plugin sees. It need not declare a right for them."""
-        ...
-
-    @property
-    def client(self) -> AsyncClient:
-        """An `httpx.AsyncClient` for the local agent's HTTP API: `await client.get("/v1/kv/x")`.
-
-        It sends no token. A plugin that needs rights sends a token from its own settings.
-        Without a plain HTTP port it uses HTTPS, and shows the certificate of that port.
-        """
-        ...
-
-    async def rights(self, token: str) -> Rights:
-        """Return the rights of a token, or all rights while access control is off.
-
-        Raises `registry.errors.TokenNotFound`, and `Unavailable` if no server can resolve it.
-        """
         ...
 
     async def call(self, handler: CallHandler, request: Any, *, token: str | None = None) -> Any:

@@ -17,13 +17,14 @@ of the route's client instead. Lists leave out what may not be read.
 refused writes, and `Unavailable` if a retry may succeed. After `OutcomeUnknown`, a write may have
 taken effect. A route that does not catch them answers as the HTTP API would.
 
-**Limits.** 256 calls of a plugin run at once; further ones wait up to 5 seconds and then raise
+**Limits.** 256 calls of `context.api` run at once; further ones wait up to 5 seconds and then raise
 `Overloaded`. Blocking reads do not count. All plugins together can have 16,384 of those.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Generic, Literal, Protocol, TypeVar
@@ -107,7 +108,9 @@ class Read(Generic[T]):
         while True:
             try:
                 # After an outage the state may be another one, whose indexes are lower.
-                result = await self.fetch(index=last.index if last and not failures else 0)
+                index = last.index if last and not failures else 0
+                # At random, so that watches that began together do not repeat together.
+                result = await self.fetch(index=index, wait_s=WAIT_S * random.uniform(0.9, 1))
             except Unavailable:
                 failures += 1
                 await asyncio.sleep(retry_pause_s(failures, is_outage=True))

@@ -219,14 +219,13 @@ class AgentParts:
             lambda: facade.config, pools.announce_expiries, metrics, LoopClock()
         )
         facts = agent_facts(
-            lambda: facade.config,
+            config,
             node_id,
             data_dir,
             metrics,
             partial(api_of_plugin, facade),
             partial(store_of_plugin, facade),
             partial(send_call, facade),
-            resolver,
         )
         self.lifecycle = Lifecycle(self._plugins, facts, SourcedServices(self.local))
         self.reloader = Reloader(

@@ -68,7 +68,7 @@ class AgentFacade:
     #: The token of this server for its plugins; "" on a client agent, and without access control.
     server_token: str = field(default="", repr=False)
     #: Bounds the calls that plugins make through `registry.plugin_api`.
-    plugin_calls: CallBudget = field(default_factory=CallBudget)
+    plugin_budget: CallBudget = field(default_factory=CallBudget)
     #: The token with which this facade acts; "" is anonymous.
     token: str = ""
     _bound: BoundedDict[str, AgentFacade] = field(

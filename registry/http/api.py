@@ -44,6 +44,7 @@ from registry.http.operations import (
 from registry.http.operations import HttpError as HttpError
 from registry.http.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
+from registry.plugin_api import Result
 from registry.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult
 
@@ -192,7 +193,9 @@ class ReadResponse(ApiResponse, Generic[T]):
     """A response with a `T` as JSON, and with the index headers of a read."""
 
 
-def json_response(value: Any, meta: ReadResult | None = None, status: int = 200) -> ApiResponse:
+def json_response(
+    value: Any, meta: ReadResult | Result[Any] | None = None, status: int = 200
+) -> ApiResponse:
     """Return a JSON response, for reads with the index headers.
 
     `pipeline` later escapes `<>&` and applies `?pretty`.
@@ -211,7 +214,7 @@ def empty_response(status: int = 200, meta: ReadResult | None = None) -> ApiResp
     return ApiResponse(status, headers=index_headers(meta) if meta is not None else [])
 
 
-def index_headers(meta: ReadResult) -> list[tuple[str, str]]:
+def index_headers(meta: ReadResult | Result[Any]) -> list[tuple[str, str]]:
     """Return `X-Consul-Index` (never 0), the leader's state and contact, and the ACL filter."""
     return [
         ("X-Consul-Index", str(meta.index or 1)),

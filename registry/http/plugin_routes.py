@@ -11,14 +11,14 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Mount
 
-from registry.acl.rights import ALL_RIGHTS, Rights
+from registry.acl.rights import ALL_RIGHTS
 from registry.agent.api.actor import Actor, Subject
 from registry.agent.api.api import AgentApi
 from registry.agent.facade import AgentFacade
@@ -42,9 +42,6 @@ from registry.http.targets import origin_of, validate_datacenter
 from registry.plugin_api import Api
 from registry.plugins.applications import GuardedRoute
 from registry.shares import current_caller
-from registry.state.base import Command, Query, ReadOptions, ReadResult
-from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvGet
 from registry.tasks import run_on
 
 T = TypeVar("T")
@@ -136,8 +133,9 @@ def api_endpoint(handler: Handler) -> Callable[[Request], Awaitable[Response]]:
 
 
 def caller_api(request: ApiRequest) -> Api:
-    """Return `request.state.api` for a handler that `api_endpoint` has wrapped."""
-    return cast("PluginAgent", request.agent).api
+    """Return the API with the rights of a request's client: the `request.state.api` of a route."""
+    agent: object = request.agent
+    return agent.api if isinstance(agent, PluginAgent) else _api_of_client(request)
 
 
 async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
@@ -145,8 +143,8 @@ async def on_agent_loop(request: ApiRequest, work: Awaitable[T]) -> T:
     return await run_on(work, cast("PluginAgent", request.agent).loop)
 
 
-def api_of_client(request: ApiRequest) -> Api:
-    """Return the API with the rights of a request's client. Call it on the agent's event loop."""
+def _api_of_client(request: ApiRequest) -> Api:
+    """Call it on the agent's event loop."""
 
     def reaches(subject: Subject, name: str) -> None:
         if subject == "path":
@@ -159,7 +157,7 @@ def api_of_client(request: ApiRequest) -> Api:
     actor = Actor(
         agent=request.home or request.agent,
         loop=asyncio.get_running_loop(),
-        budget=request.agent.plugin_calls,
+        budget=None,
         caller=current_caller.get(),
         token=request.token,
         declared=lambda: ALL_RIGHTS,
@@ -171,37 +169,15 @@ def api_of_client(request: ApiRequest) -> Api:
 
 
 class PluginAgent:
-    """The agent for a plugin's handler. Reads and writes run on the agent's event loop."""
+    """The `agent` of the request that a plugin's route gets. It reads and writes through `api`."""
 
-    def __init__(
-        self, agent: AgentFacade, loop: asyncio.AbstractEventLoop, request: ApiRequest
-    ) -> None:
-        self._agent, self.loop, self._request = agent, loop, request
+    def __init__(self, request: ApiRequest) -> None:
+        agent = request.agent
+        self.loop, self.api = asyncio.get_running_loop(), _api_of_client(request)
         self.config, self.token = agent.config, agent.token
-        self.api = api_of_client(request)
         self.node_name, self.node_id = agent.node_name, agent.node_id
         self.datacenter, self.wants_origin = agent.datacenter, agent.wants_origin
-
-    def elsewhere(self, name: str) -> PluginAgent | None:
-        """Return the agent for another datacenter, or None if it is unknown."""
-        agent = self._agent.elsewhere(name)
-        return None if agent is None else PluginAgent(agent, self.loop, self._request)
-
-    async def rights(self) -> Rights:
-        """Return the rights of the request's token. Raises `TokenNotFound`."""
-        return await run_on(self._agent.rights(), self.loop)
-
-    async def read(self, query: Query, options: ReadOptions) -> ReadResult:
-        if isinstance(query, KvGet):
-            self._request.declare(subjects.of_key(query.key))
-        elif isinstance(query, KvList | KvKeys):
-            self._request.declare(
-                subjects.of_key(query.prefix, is_prefix=isinstance(query, KvList))
-            )
-        return await run_on(self._agent.read(query, options), self.loop)
-
-    async def write(self, command: Command) -> Any:
-        return await run_on(self._agent.write(command), self.loop)
+        self.rights = self.api.rights
 
 
 def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) -> ApiRequest:
@@ -213,7 +189,7 @@ def _request_for_plugin(request: ApiRequest, loop: asyncio.AbstractEventLoop) ->
         while (part := await run_on(anext(parts, None), loop)) is not None:
             yield part
 
-    agent = cast("AgentFacade", PluginAgent(request.agent, loop, request))
+    agent = cast("AgentFacade", PluginAgent(request))
     return replace(
         request,
         agent=agent,

@@ -1,14 +1,14 @@
-"""Queries that a plugin's HTTP handler can run, exported for plugins.
+"""The query parameters of the core's reads, for the routes of plugins.
 
     @api_endpoint
     async def handler(request: ApiRequest) -> ApiResponse:
         options = read_options(request)  # ?index, ?wait, ?stale, ?dc …, as in all reads
-        result = await request.agent.read(KvList(prefix=b"config/"), options)
-        return json_response([key.decode() for key, _ in result.value], result)
+        keys = caller_api(request).kv.keys("config/")
+        result = await keys.fetch(index=options.min_index, wait_s=options.wait_ms / 1000)
+        return json_response(result.value, result)
 
-With `min_index` in the options, a read blocks until its index is higher, for `wait_ms` at most.
 `READ` describes the parameters of `read_options`, for the `operations` of a route. With them, or
-without any `operations`, `request.agent` reads and writes in the datacenter of `?dc=`.
+without any `operations`, the client's API follows `?dc=`, `?stale` and `?consistent`.
 """
 
 from __future__ import annotations
@@ -26,25 +26,10 @@ from registry.http.shapes.catalog_views import InstanceView, instance_view
 from registry.http.targets import parse_options
 from registry.plugin_api import Api
 from registry.server.reading.filters import Predicate
-from registry.state.base import ReadOptions, ReadResult
-from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvEntry, KvGet, SecretValue
+from registry.state.base import ReadOptions
 from registry.values.catalog import InstanceHealth
 
-__all__ = [
-    "INDEX_HEADERS",
-    "INSTANCE_CHOICE",
-    "READ",
-    "InstanceChoice",
-    "KvEntry",
-    "KvGet",
-    "KvKeys",
-    "KvList",
-    "ReadOptions",
-    "ReadResult",
-    "SecretValue",
-    "read_options",
-]
+__all__ = ["INDEX_HEADERS", "INSTANCE_CHOICE", "READ", "InstanceChoice", "read_options"]
 
 #: The parameters of `InstanceChoice`, for the `operations` of a route.
 INSTANCE_CHOICE = (DATACENTER, *CONSISTENCY, TAG, NODE_META, PASSING, FILTER)

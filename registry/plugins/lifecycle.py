@@ -8,12 +8,11 @@ import logging
 import tempfile
 from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
-from registry.acl.rights import ALL_RIGHTS, Rights
-from registry.errors import RegistryError, Unavailable
+from registry.errors import RegistryError
 from registry.hooks import CallHandler
 from registry.plugin_api import Api, PluginStore
 from registry.plugins.applications import GuardedRoute
@@ -27,9 +26,6 @@ from registry.plugins.supervisor import Supervisor
 from registry.private_files import make_private_directory, remove_tree
 from registry.tasks import run_on
 from registry.values.recorder import Recorder
-
-if TYPE_CHECKING:
-    from httpx import AsyncClient
 
 logger = logging.getLogger("registry.plugins")
 
@@ -64,15 +60,11 @@ class AgentFacts(msgspec.Struct, frozen=True):
     #: These return the API and the private keys of the plugin with a name.
     api_of: Callable[[str], Api]
     store_of: Callable[[str], PluginStore]
-    #: Creates a client for the agent's own HTTP API.
-    make_client: Callable[[], AsyncClient]
     #: The parent of the plugins' data directories. None: their data ends with the agent.
     data_dir: Path | None
     recorder: Recorder
     #: Takes a plugin's name, its handler, a request and a token. Runs on the agent's event loop.
     send_call: SendCall
-    #: Returns the rights of a token, on the agent's event loop. None: access control is off.
-    rights: Callable[[str], Coroutine[Any, Any, Rights]] | None = None
 
 
 class _Context:
@@ -89,18 +81,11 @@ class _Context:
         self.logger = logging.getLogger(f"registry.plugin.{record.name}")
         self._plugins, self._facts = plugins, facts
         self._agent_loop = asyncio.get_running_loop()
-        self._client: AsyncClient | None = None
         self._passing_dir: Path | None = None
 
     @property
     def settings(self) -> Any:
         return self._plugins.settings_of(self.plugin)
-
-    @property
-    def client(self) -> AsyncClient:
-        if self._client is None:
-            self._client = self._facts.make_client()
-        return self._client
 
     @property
     def data_dir(self) -> Path:
@@ -112,23 +97,12 @@ class _Context:
         make_private_directory(directory)
         return directory
 
-    async def rights(self, token: str) -> Rights:
-        if self._facts.rights is None:
-            return ALL_RIGHTS
-        asking = asyncio.run_coroutine_threadsafe(self._facts.rights(token), self._agent_loop)
-        rights = await asyncio.wrap_future(asking)
-        if not rights.accessor:  # these rights come from the down policy
-            raise Unavailable("no server can resolve the token")
-        return rights
-
     async def call(self, handler: CallHandler, request: Any, *, token: str | None = None) -> Any:
         sending = self._facts.send_call(self.plugin, handler, encode_message(request), token)
         return decode_message(await run_on(sending, self._agent_loop), handler.response)
 
     async def close(self) -> None:
         await self.tasks.cancel(STOP_LIMIT_S)
-        if self._client is not None:
-            await self._client.aclose()
         if self._passing_dir is not None:
             remove_tree(self._passing_dir)
 

@@ -10,17 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
-from registry.http.queries import KvEntry, KvGet, KvList, ReadOptions, ReadResult, SecretValue
+from registry.plugin_api import Entry, Keys, Read, Result
 
 from .layers import ConfigProblem, Value, as_text, merge
 from .references import KV, referenced_keys
 from .settings import Settings
-
-Query = KvList | KvGet
 
 #: Maximum number of readings if keys change all the time; then the last one is used.
 READINGS_MAX = 5
@@ -30,8 +26,14 @@ READINGS_MAX = 5
 STORED_MAX = 256
 
 
-class Agent(Protocol):
-    async def read(self, query: Any, options: ReadOptions) -> ReadResult: ...
+class Query(NamedTuple):
+    """The keys of a layer by their prefix, or one key that a value refers to."""
+
+    key: str
+    is_layer: bool
+
+    def read(self, kv: Keys) -> Read[Any]:
+        return kv.list(self.key) if self.is_layer else kv.get(self.key)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,27 +46,20 @@ class Snapshot:
     problem: ConfigProblem | None
     queries: tuple[Query, ...]
     #: Metadata of the reads, without a value. Wait for changes from its index on.
-    meta: ReadResult
+    meta: Result[None]
 
 
-async def take_snapshot(
-    agent: Agent, prefixes: Sequence[str], settings: Settings, options: ReadOptions
-) -> Snapshot:
+async def take_snapshot(kv: Keys, prefixes: Sequence[str], settings: Settings) -> Snapshot:
     """Read the layers with these prefixes, lowest first, and all keys that they refer to."""
-    now = replace(options, min_index=0, wait_ms=0)
-    layers = [
-        KvList(prefix=prefix.encode("utf-8", "surrogateescape"), reveals=True)
-        for prefix in prefixes
-    ]
-    queries: list[Query] = [*layers]
-    results = await _read(agent, queries, now)
+    queries = [Query(prefix, is_layer=True) for prefix in prefixes]
+    results = await _read(kv, queries)
     for _ in range(READINGS_MAX):
         # References are known only after the values are read, and lead to values with more
         # references.
         while more := _Interpretation(prefixes, queries, results, settings).unread:
-            results += await _read(agent, more, now)
+            results += await _read(kv, more)
             queries += more
-        again = await _read(agent, queries, now)
+        again = await _read(kv, queries)
         if [each.value for each in again] == [each.value for each in results]:
             break
         results = again
@@ -76,12 +71,10 @@ async def take_snapshot(
     return material.snapshot(max(each.index for each in results))
 
 
-async def wait_for_change(
-    agent: Agent, snapshot: Snapshot, index: int, wait_ms: int, options: ReadOptions
-) -> None:
+async def wait_for_change(kv: Keys, snapshot: Snapshot, index: int, wait_s: float) -> None:
     """Wait until a key or layer of the snapshot has a higher index, or the time is over."""
-    waiting = replace(options, min_index=index, wait_ms=wait_ms)
-    await _together([agent.read(query, waiting) for query in snapshot.queries], _end_with_the_first)
+    reads = [query.read(kv).fetch(index=index, wait_s=wait_s) for query in snapshot.queries]
+    await _together(reads, _end_with_the_first)
 
 
 class _Interpretation:
@@ -91,7 +84,7 @@ class _Interpretation:
         self,
         prefixes: Sequence[str],
         queries: Sequence[Query],
-        results: Sequence[ReadResult],
+        results: Sequence[Result[Any]],
         settings: Settings,
     ) -> None:
         self._queries, self._results = queries, results
@@ -99,7 +92,7 @@ class _Interpretation:
         self._stored: dict[str, str | None] = {}
         self._problem: ConfigProblem | None = None
         #: Keys that are referred to but not read yet.
-        self.unread: list[KvGet] = []
+        self.unread: list[Query] = []
         try:
             self._interpret(prefixes, settings)
         except ConfigProblem as problem:
@@ -107,16 +100,14 @@ class _Interpretation:
 
     def _interpret(self, prefixes: Sequence[str], settings: Settings) -> None:
         found = [
-            [(key, _value(key, entry)) for key, entry in result.value] for result in self._layers()
+            [(_raw_key(each), _value(each)) for each in result.value] for result in self._layers()
         ]
         self._values = merge(zip(prefixes, found, strict=True), settings.separator)
         for query, result in zip(self._queries, self._results, strict=True):
-            if isinstance(query, KvGet):
-                key, entry = query.key.decode(), result.value
+            if not query.is_layer:
+                key, entry = query.key, result.value
                 self._stored[key] = (
-                    None
-                    if entry is None
-                    else as_text(_value(query.key, entry), f"the value of {key}")
+                    None if entry is None else as_text(_value(entry), f"the value of {key}")
                 )
         texts = [value.text for value in self._values.values()]
         texts += filter(None, self._stored.values())
@@ -128,15 +119,15 @@ class _Interpretation:
                 )
         if len(self._stored) + len(paths) > STORED_MAX:
             raise ConfigProblem(f"more than {STORED_MAX} keys are referred to by ${{{KV}…}}")
-        self.unread = [KvGet(key=path.encode(), reveals=True) for path in sorted(paths) if path]
+        self.unread = [Query(path, is_layer=False) for path in sorted(paths) if path]
 
-    def _layers(self) -> list[ReadResult]:
+    def _layers(self) -> list[Result[Any]]:
         pairs = zip(self._queries, self._results, strict=True)
-        return [result for query, result in pairs if isinstance(query, KvList)]
+        return [result for query, result in pairs if query.is_layer]
 
     def snapshot(self, index: int) -> Snapshot:
         results = self._results
-        meta = ReadResult(
+        meta = Result(
             index=index,
             value=None,
             known_leader=all(each.known_leader for each in results),
@@ -146,27 +137,31 @@ class _Interpretation:
         return Snapshot(self._values, self._stored, self._problem, tuple(self._queries), meta)
 
 
-def _value(key: bytes, entry: KvEntry) -> bytes:
+def _value(entry: Entry) -> bytes:
     """Return the value of an entry. Raises `ConfigProblem` for a hidden secret."""
-    if not isinstance(entry.value, SecretValue):
+    if not entry.is_secret:
         return entry.value
-    if not entry.value.plain:
-        name = key.decode("utf-8", "replace")
+    if not entry.value:
+        name = _raw_key(entry).decode("utf-8", "replace")
         raise ConfigProblem(f"the value of {name} is secret, and the token lacks read-secret")
     # A secret has no references: an error about one would quote a part of the secret.
-    return entry.value.plain.replace(b"${", b"$${")
+    return entry.value.replace(b"${", b"$${")
 
 
-async def _read(agent: Agent, queries: Sequence[Query], options: ReadOptions) -> list[ReadResult]:
-    tasks = await _together([agent.read(query, options) for query in queries])
+def _raw_key(entry: Entry) -> bytes:
+    return entry.key.encode("utf-8", "surrogateescape")
+
+
+async def _read(kv: Keys, queries: Sequence[Query]) -> list[Result[Any]]:
+    tasks = await _together([query.read(kv).fetch() for query in queries])
     return [task.result() for task in tasks]
 
 
-Reads = list[asyncio.Task[ReadResult]]
+Reads = list[asyncio.Task[Result[Any]]]
 
 
 async def _together(
-    reads: Iterable[Coroutine[Any, Any, ReadResult]],
+    reads: Iterable[Coroutine[Any, Any, Result[Any]]],
     attend: Callable[[Reads], Coroutine[Any, Any, None]] | None = None,
 ) -> Reads:
     """Run all reads to their end. The first failure cancels the others and is raised unchanged."""

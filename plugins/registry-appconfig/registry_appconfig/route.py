@@ -19,6 +19,7 @@ from registry.http.operations import (
     QueryFlag,
     Refusal,
 )
+from registry.http.plugin_routes import caller_api
 from registry.http.queries import INDEX_HEADERS, READ, read_options
 
 from .formats import FORMATS, Style
@@ -119,7 +120,7 @@ async def serve(request: ApiRequest) -> ApiResponse:
     if context is None:
         raise HttpError(503, "the plugin is not started yet")
     settings: Settings = context.settings
-    options = read_options(request)
+    options, kv = read_options(request), caller_api(request).kv
     render = _Renderer(request, settings)
     known = _etags(request.headers.get("if-none-match", ""))
 
@@ -131,7 +132,7 @@ async def serve(request: ApiRequest) -> ApiResponse:
     clock = asyncio.get_running_loop().time
     end = clock() + options.wait_ms / 1000
     while True:
-        snapshot = await take_snapshot(request.agent, render.prefixes, settings, options)
+        snapshot = await take_snapshot(kv, render.prefixes, settings)
         rendered, index = render(snapshot), snapshot.meta.index
         left_ms = int((end - clock()) * 1000)
         if not options.min_index or is_news(rendered, index) or left_ms <= 0:
@@ -139,7 +140,7 @@ async def serve(request: ApiRequest) -> ApiResponse:
         # With a matching ETag, wait from the current index, even if it went back. Otherwise wait
         # from the index of the request.
         floor = index if known and rendered.status == 200 else options.min_index
-        await wait_for_change(request.agent, snapshot, floor, left_ms, options)
+        await wait_for_change(kv, snapshot, floor, left_ms / 1000)
     headers = index_headers(snapshot.meta)
     if rendered.status != 200:
         raise HttpError(rendered.status, rendered.problem, tuple(headers))

@@ -27,7 +27,7 @@ from registry_appconfig.settings import Settings
 
 from registry.http.api import ApiResponse, Routes
 from registry.http.endpoints import kv
-from registry.http.queries import KvEntry, KvList, ReadOptions, ReadResult
+from registry.plugin_api import Entry, Read, Result
 from registry.testing.handlers import Handlers, header
 from registry.testing.serving import NODE_ID, make_facade
 
@@ -283,17 +283,12 @@ class ChangingAgent:
     def __init__(self, writes: int) -> None:
         self.index, self.writes, self.reads = 1, writes, 0
 
-    async def read(self, query: Any, options: ReadOptions) -> ReadResult:
-        assert isinstance(query, KvList)
-        entry = KvEntry(
-            value=str(self.index).encode(),
-            flags=0,
-            session="",
-            lock_index=0,
-            create_index=1,
-            modify_index=self.index,
-        )
-        result = ReadResult(index=self.index, value=[(query.prefix + b"k", entry)])
+    def list(self, prefix: str) -> Read[Any]:
+        return Read(lambda index, wait_s: self._read(prefix))
+
+    async def _read(self, prefix: str) -> Result[Any]:
+        entry = Entry(key=f"{prefix}k", value=str(self.index).encode(), modify_index=self.index)
+        result = Result([entry], self.index)
         self.reads += 1
         if self.writes:
             self.writes -= 1
@@ -302,15 +297,15 @@ class ChangingAgent:
 
 
 async def test_layers_are_read_consistently() -> None:
-    agent = ChangingAgent(writes=3)
-    snapshot = await take_snapshot(agent, ["a/", "b/"], Settings(), ReadOptions())
+    agent: Any = ChangingAgent(writes=3)
+    snapshot = await take_snapshot(agent, ["a/", "b/"], Settings())
     assert snapshot.values == {"k": Value("4", "b/k")}
     assert (snapshot.meta.index, agent.reads) == (4, 8)
 
 
 async def test_constant_writes_do_not_block_a_reading() -> None:
-    agent = ChangingAgent(writes=10**6)
-    snapshot = await take_snapshot(agent, ["a/", "b/"], Settings(), ReadOptions())
+    agent: Any = ChangingAgent(writes=10**6)
+    snapshot = await take_snapshot(agent, ["a/", "b/"], Settings())
     assert agent.reads == 2 * (reading.READINGS_MAX + 1)
     # The lowest index, so that no later change of the other layer is missed.
     assert snapshot.meta.index == agent.index - 2

@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from registry.hooks import KvValidator, PluginContext, hookimpl
+from registry.plugin_api import Rule
 
 from .following import WriteValidator
 from .settings import Settings
@@ -21,6 +22,11 @@ _validator = WriteValidator()
 @hookimpl
 def registry_settings() -> type[msgspec.Struct]:
     return Settings
+
+
+@hookimpl
+def registry_permissions(settings: Settings) -> list[Rule]:
+    return [Rule("key", "read", prefix=settings.keys)] if settings.keys else []
 
 
 @hookimpl

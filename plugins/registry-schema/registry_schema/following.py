@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
-import httpx
-
-from registry.client import key_path, retry_pause_s
-from registry.errors import PermissionDenied, RegistryError
 from registry.hooks import KvWrite, PluginContext, WriteRefused
+from registry.plugin_api import Entry
 
 from .schema import NoSchema, Schema
 from .settings import Settings
@@ -19,9 +16,6 @@ from .table import Table, read_schema
 
 #: How long a write waits until the schemas are loaded; shorter than the time limit of a validator.
 LOADING_S = 1.5
-
-#: How long one request waits for a change of the schemas.
-WAIT = "5m"
 
 
 class WriteValidator:
@@ -37,11 +31,11 @@ class WriteValidator:
         self._stop_watching()
         settings: Settings = context.settings
         configured = settings.schemas()
-        if settings.keys:
+        if settings.keys and context.is_server:  # only servers validate
             self._table = None
             self._loaded.clear()
-            self._following = context.tasks.create_task(
-                self._follow(context, configured, settings.keys), name="schemas"
+            self._following = context.tasks.supervise(
+                partial(self._follow, context, configured, settings.keys), name="schemas"
             )
         else:
             self._set_table(Table(configured, {}, ""))
@@ -75,45 +69,16 @@ class WriteValidator:
     async def _follow(
         self, context: PluginContext, configured: Mapping[str, Schema], keys: str
     ) -> None:
-        path = key_path("/v1/kv", keys)
-        index, failures = 0, 0
-        token = context.settings.token
-        headers = {"x-consul-token": token or "anonymous"}
-        while True:
-            waiting: dict[str, str | int] = {"index": index, "wait": WAIT} if index else {}
-            try:
-                response = await context.client.get(
-                    path, params={"recurse": "", **waiting}, headers=headers
-                )
-                # Without the right, the list is empty, and every write would pass.
-                (await context.rights(token)).validate("key", keys, "read")
-                if response.status_code not in (200, 404):
-                    raise ValueError(f"status {response.status_code}")
-                found = int(response.headers["x-consul-index"])
-                entries = response.json() if response.status_code == 200 else []
-                stored = _schemas(context, entries, keys)
-            except (httpx.HTTPError, LookupError, TypeError, ValueError, RegistryError) as problem:
-                if isinstance(problem, PermissionDenied):
-                    index = 0
-                    context.logger.error("the setting `token` must allow reading keys=%s", keys)
-                context.logger.debug("schemas cannot be read error=%s", problem)
-                failures += 1
-                is_outage = not isinstance(problem, PermissionDenied)
-                await asyncio.sleep(retry_pause_s(failures, is_outage=is_outage))
-                continue
-            failures = 0
-            self._set_table(Table(configured, stored, keys))
-            # A lower index means that the state was replaced: start without an index.
-            index = found if found >= index else 0
+        async for entries in context.api.kv.list(keys).watch():
+            self._set_table(Table(configured, _schemas(context, entries, keys), keys))
 
 
 def _schemas(
-    context: PluginContext, entries: list[dict[str, Any]], keys: str
+    context: PluginContext, entries: Sequence[Entry], keys: str
 ) -> dict[str, Schema | None]:
     stored: dict[str, Schema | None] = {}
     for entry in entries:
-        key = entry["Key"]
-        value = base64.b64decode(entry["Value"] or "")
+        key, value = entry.key, entry.value
         if key == keys and not value:
             continue  # an empty value for the folder itself
         try:

@@ -23,8 +23,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     prefixes: Mapping[str, dict[str, Any] | bool | str] = {}
     keys: str = ""
-    #: With access control on, a token that may read everything below `keys`.
-    token: str = ""
 
     def __post_init__(self) -> None:
         if self.keys and not self.keys.endswith("/"):

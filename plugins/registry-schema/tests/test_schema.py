@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import json
 import logging
 import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock
 
-import httpx
 import msgspec
 import pytest
 
@@ -25,8 +22,9 @@ from registry_schema.schema import NoSchema, Schema
 from registry_schema.settings import Settings
 from registry_schema.table import Table
 
-from registry.acl.rights import ALL_RIGHTS
+from registry.errors import NoLeader
 from registry.hooks import KvWrite, WriteRefused
+from registry.plugin_api import Entry, Read, Result
 
 PORT = {"type": "object", "required": ["port"], "properties": {"port": {"type": "integer"}}}
 DIGITS = {"contentMediaType": "text/plain", "pattern": "^[0-9]+$"}
@@ -185,27 +183,24 @@ def test_invalid_settings_are_rejected(given: dict[str, Any], reason: str, tmp_p
 
 
 class Store:
-    """A fake KV store with prepared responses; further requests wait."""
+    """A fake KV store with prepared answers; further reads wait."""
 
-    def __init__(self, *answers: tuple[int, int, Any]) -> None:
-        self.answers, self.asked = list(answers), list[str]()
-        self.more, self.arrived = asyncio.Event(), asyncio.Queue[None]()
-        transport = httpx.MockTransport(self._answer)
-        self.client = httpx.AsyncClient(base_url="http://agent", transport=transport)
+    def __init__(self) -> None:
+        self.asked = list[tuple[str, int]]()
+        self.answers, self.arrived = asyncio.Queue[Result[Any] | None](), asyncio.Queue[None]()
 
-    async def _answer(self, request: httpx.Request) -> httpx.Response:
-        self.asked.append(str(request.url).removeprefix("http://agent"))
-        self.arrived.put_nowait(None)
-        while not self.answers:
-            self.more.clear()
-            await self.more.wait()
-        status, index, entries = self.answers.pop(0)
-        headers = {"X-Consul-Index": str(index)}
-        return httpx.Response(status, headers=headers, json=entries)
+    def list(self, prefix: str) -> Read[Any]:
+        async def read(index: int, wait_s: float) -> Result[Any]:
+            self.asked.append((prefix, index))
+            self.arrived.put_nowait(None)
+            if (result := await self.answers.get()) is None:
+                raise NoLeader
+            return result
 
-    def answer(self, status: int, index: int, entries: Any) -> None:
-        self.answers.append((status, index, entries))
-        self.more.set()
+        return Read(read)
+
+    def answer(self, index: int, *entries: Entry) -> None:
+        self.answers.put_nowait(Result(entries, index))
 
     async def requests(self, count: int) -> None:
         """Wait for this many more requests."""
@@ -214,19 +209,19 @@ class Store:
                 await self.arrived.get()
 
 
-def entry(key: str, value: bytes) -> dict[str, Any]:
-    return {"Key": key, "Value": base64.b64encode(value).decode() or None}
+def entry(key: str, value: bytes) -> Entry:
+    return Entry(key=key, value=value)
 
 
 class FakeContext:
     """A plugin context with tasks in the test's task group."""
 
     def __init__(self, store: Store, group: asyncio.TaskGroup, **settings: Any) -> None:
-        self.client, self.settings = store.client, Settings(**settings)
+        self.api, self.settings = SimpleNamespace(kv=store), Settings(**settings)
         self.logger = logging.getLogger("registry.plugin.schema")
-        self.tasks = SimpleNamespace(create_task=group.create_task)
+        self.tasks = SimpleNamespace(supervise=lambda run, name: group.create_task(run()))
         self.group = group
-        self.rights = AsyncMock(return_value=ALL_RIGHTS)
+        self.is_server = True
 
     def as_context(self) -> Any:
         return cast("Any", self)
@@ -243,34 +238,28 @@ async def refused(validator: WriteValidator, key: str, value: bytes) -> str:
 async def test_schemas_in_the_kv_store_are_followed(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(following, "retry_pause_s", lambda *_, **__: 0.0)
+    monkeypatch.setattr("registry.plugin_api.retry_pause_s", lambda *_, **__: 0.0)
     store, validator = Store(), WriteValidator()
-    async with store.client, asyncio.TaskGroup() as group:
+    async with asyncio.TaskGroup() as group:
         context = FakeContext(store, group, prefixes={"n/": DIGITS}, keys="s/").as_context()
         validator.begin(context)
         waiting = group.create_task(refused(validator, "app/a", b"1"))
         await store.requests(1)
         assert not waiting.done()
-        store.answer(500, 0, "No cluster leader")
-        store.answer(200, 7, [entry("s/app/", b'{"type": "string"}'), entry("s/", b"")])
+        store.answers.put_nowait(None)
+        store.answer(7, entry("s/app/", b'{"type": "string"}'), entry("s/", b""))
         assert (await waiting).startswith("app/a breaks the schema of app/")
         assert (await refused(validator, "n/a", b"x")).startswith("n/a breaks")
         await store.requests(2)
-        store.answer(200, 9, [entry("s/app/", b'{"type": 5}')])
+        store.answer(9, entry("s/app/", b'{"type": 5}'))
         await store.requests(1)
         assert await refused(validator, "app/a", b"1") == (
             "app/a cannot be checked: s/app/ is not a schema"
         )
-        store.answer(404, 3, None)  # a lower index, without schemas
+        store.answer(3)  # a lower index, without schemas
         await store.requests(1)
         assert await refused(validator, "app/a", b"1") == ""
-        assert store.asked == [
-            "/v1/kv/s/?recurse=",
-            "/v1/kv/s/?recurse=",
-            "/v1/kv/s/?recurse=&index=7&wait=5m",
-            "/v1/kv/s/?recurse=&index=9&wait=5m",
-            "/v1/kv/s/?recurse=",
-        ]
+        assert store.asked == [("s/", index) for index in (0, 0, 7, 9, 3)]
         assert "not a schema key=s/app/" in caplog.text
         context.settings = Settings(prefixes={"new/": False})
         # this also stops the watch of the KV store, or the task group would never end
@@ -282,7 +271,7 @@ async def test_schemas_in_the_kv_store_are_followed(
         waiting = group.create_task(refused(validator, "new/a", b"1"))
         await store.requests(1)
         validator.begin(context)  # the settings change while a write waits
-        store.answer(404, 3, None)
+        store.answer(3)
         assert await waiting == ""
         validator.end()
 
@@ -293,11 +282,11 @@ def test_the_plugin_can_serve_agents_one_after_another() -> None:
 
     async def live() -> None:
         store = Store()
-        async with store.client, asyncio.TaskGroup() as group:
+        async with asyncio.TaskGroup() as group:
             validator.begin(FakeContext(store, group, keys="s/").as_context())
             waiting = group.create_task(refused(validator, "app/a", b"1"))
             await store.requests(1)
-            store.answer(200, 7, [entry("s/app/", b"false")])
+            store.answer(7, entry("s/app/", b"false"))
             assert "breaks the schema" in await waiting
             validator.end()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import random
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
@@ -32,9 +32,6 @@ T = TypeVar("T")
 #: What a call reaches: a key, all keys with a prefix, a service, a node, or an endpoint's path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
 
-#: A blocking read ends up to this part earlier, so that watches that began together spread out.
-_JITTER = 1 / 16
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Actor:
@@ -42,7 +39,8 @@ class Actor:
 
     agent: AgentFacade
     loop: asyncio.AbstractEventLoop
-    budget: CallBudget
+    #: None for a client, whose requests are limited already.
+    budget: CallBudget | None
     caller: CallerPath
     #: None for the plugin itself.
     token: str | None
@@ -105,7 +103,7 @@ class Actor:
     async def _admitted(self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
         before = current_caller.set(self.caller)
         try:
-            return await self.budget.run(0, work, blocks=blocks)
+            return await (self.budget.run(0, work, blocks=blocks) if self.budget else work())
         except TokenNotFound as error:
             if self._is_server:
                 raise Unavailable("this server is not in the Raft configuration") from error
@@ -130,8 +128,7 @@ class Actor:
         """Return the result of a query, which blocks if `index` is set."""
         valid = _validated(query, encode_query, decode_query)
         wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
-        wait_ms = round(wait_s * 1000 * (1 - random.uniform(0, _JITTER)))
-        options = replace(self.options, min_index=index, wait_ms=wait_ms)
+        options = replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
         found = await self.run(lambda: self.target().read(valid, options), blocks=bool(index))
         value, index = _accepted(found.value), found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)

@@ -71,7 +71,7 @@ def _plugin_actor(agent: AgentFacade, plugin: str) -> Actor:
     return Actor(
         agent=agent,
         loop=asyncio.get_running_loop(),
-        budget=agent.plugin_calls,
+        budget=agent.plugin_budget,
         caller=("plugins", plugin),
         token=None,
         declared=lambda: agent.plugins.declared_rights(plugin),

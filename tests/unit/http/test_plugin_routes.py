@@ -28,11 +28,9 @@ from registry.config.values import AgentConfig, HttpConfig
 from registry.hooks import HttpRoute, hookimpl
 from registry.http.api import ApiRequest, ApiResponse, json_response
 from registry.http.operations import Operation, Parameter
-from registry.http.plugin_routes import api_endpoint
-from registry.http.queries import KvGet, read_options
-from registry.http.targets import with_origin
+from registry.http.plugin_routes import api_endpoint, caller_api
+from registry.http.queries import read_options
 from registry.plugins import Plugins
-from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
 from registry.testing.plain_http import plain_client
@@ -137,8 +135,10 @@ class Elsewhere(NoDatacenters):
 
 async def write_then_read(request: ApiRequest) -> ApiResponse:
     body = b"".join([part async for part in request.body_parts(4)])
-    await request.agent.write(with_origin(request, KvSet(key=b"k", value=body)))
-    result = await request.agent.read(KvGet(key=b"k"), read_options(request))
+    kv = caller_api(request).kv
+    await kv.put("k", body)
+    result = await kv.get("k").fetch(index=read_options(request).min_index)
+    assert result.value is not None
     return json_response([result.value.value.decode(), request.agent.datacenter], result)
 
 

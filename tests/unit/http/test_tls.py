@@ -9,16 +9,13 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 import uvloop
 
-from registry.agent.plugin_facts import local_client
 from registry.agent.process.listening import ListenAddress
 from registry.config.mistakes import KeyProblem
 from registry.config.tls import server_context
 from registry.http.server import HttpServer
-from registry.testing.ports import free_ports
 from registry.testing.serving import make_facade
 from support.authorities import FileAuthority
 from support.secure_agents import config_of
@@ -130,19 +127,3 @@ def test_a_rejected_client_gets_the_alert(run: Any, protocol: str, tmp_path: Pat
             await server.stop()
 
     run(serve())
-
-
-async def test_plugins_reach_an_agent_that_has_only_https(tmp_path: Path) -> None:
-    authority, (port,) = FileAuthority(tmp_path), free_ports(1)
-    keys = {"verify_incoming": True, "ports": {"http": -1, "https": port}}
-    facade = make_facade(config=config_of(authority.issue(minutes=-1) | keys))
-    server = HttpServer(facade)
-    await server.start()
-    try:
-        async with local_client(lambda: facade.config) as client:
-            with pytest.raises((httpx.TransportError, ssl.SSLError)):
-                await client.get("/v1/status/leader")
-            facade.config = config_of(authority.issue() | keys)  # a reload renews the certificate
-            assert (await client.get("/v1/status/leader")).status_code == 200
-    finally:
-        await server.stop()

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-import httpx
 import msgspec
 import pytest
 
@@ -60,7 +59,6 @@ def life_of(plugins: Plugins, data_dir: Path | None = None) -> Lifecycle:
         config={"node_name": "node1"},
         api_of=Mock(),
         store_of=Mock(),
-        make_client=httpx.AsyncClient,
         data_dir=data_dir,
         recorder=NullRecorder(),
         send_call=Mock(),

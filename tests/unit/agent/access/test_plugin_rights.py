@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import uuid
 from collections.abc import Callable
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
+from registry.errors import PermissionDenied
 from registry.hooks import HttpRoute, PluginContext, UiPanel, hookimpl
 from registry.testing.command_line import Stub
 from support.closed_agent import ROOT, closed_agent
@@ -37,8 +37,9 @@ class Careless:
         self.context = context
 
     async def show(self, request: Request) -> Response:
-        answer = await self.context.client.get("/v1/kv/a")
-        return PlainTextResponse(f"{answer.status_code} {ROOT in str(self.context.config)}")
+        with pytest.raises(PermissionDenied):
+            await self.context.api.kv.get("a")
+        return PlainTextResponse(f"denied {ROOT in str(self.context.config)}")
 
     @hookimpl
     def registry_http_routes(self) -> list[HttpRoute]:
@@ -59,7 +60,7 @@ async def test_a_plugin_is_closed_by_default() -> None:
                 200,
             ]
         assert "careless" not in (await agent.ask(token, "GET /v1/internal/ui/panels")).text
-        assert (await agent.ask(ROOT, "GET /v1/careless")).text == "403 False"
+        assert (await agent.ask(ROOT, "GET /v1/careless")).text == "denied False"
 
 
 async def test_history_shows_only_readable_keys(load: Load) -> None:
@@ -106,21 +107,13 @@ async def test_appconfig_and_prometheus_read_with_the_token_of_the_request(load:
             await agent.change(token)
 
 
-async def test_schemas_that_cannot_be_read_let_no_write_pass(
-    load: Load, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    plugin = load("schema")
-    monkeypatch.setattr("registry_schema.following.LOADING_S", 0.05)
-    token = str(uuid.uuid4())
-    settings = {"schema": {"keys": "schemas/", "token": token}}
-    async with closed_agent(plugin, plugins={"settings": settings}) as agent:
+async def test_schemas_are_read_without_a_token(load: Load) -> None:
+    settings = {"schema": {"keys": "schemas/"}}
+    async with closed_agent(load("schema"), plugins={"settings": settings}) as agent:
 
         async def answers(status: int) -> bool:
             return await agent.status(ROOT, "PUT /v1/kv/app/port", "text") == status
 
-        await agent.grant(secret=token)
-        assert await answers(403)
-        await agent.change(token, "key_prefix:schemas/:read")
         await until(lambda: answers(200))
         await agent.root("PUT /v1/kv/schemas/app/", {"type": "integer"})
         await until(lambda: answers(400))
