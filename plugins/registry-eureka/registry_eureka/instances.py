@@ -144,9 +144,9 @@ def instance_of(service: Service, address: str = "") -> Instance:
     address = service.address or address
     if "hostName" in kept:
         ports = {name: {"$": kept[name]} for name in ("port", "securePort") if name in kept}
-        fields = {**kept, **ports, "ipAddr": address, "leaseInfo": kept, "metadata": metadata}
+        others = {"ipAddr": address, "leaseInfo": kept, "metadata": metadata}
         with suppress(msgspec.ValidationError):  # any client can write such metadata
-            return read_instance(fields)
+            return read_instance(kept | ports | others)
     port, is_secure = Port(service.port), meta.get("secure") == "true"
     return Instance(
         instance_id=f"{service.node}:{service.id}",
