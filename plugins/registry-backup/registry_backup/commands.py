@@ -1,0 +1,76 @@
+"""The commands `registry backup status` and `registry backup now`."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from datetime import UTC, datetime
+
+import msgspec
+
+from registry.client import ApiError, Client, Response, Settings
+from registry.hooks import CliCommand
+
+from .status import Report
+
+PATH = "/v1/backup"
+
+
+def _configure(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("-http-addr", "--http-addr", default="", help="address of a server's agent")
+    parser.add_argument("-token", "--token", default="", help="token of the request")
+
+
+def _send(method: str, arguments: argparse.Namespace) -> Response | None:
+    """Return the response, or print the error and return None."""
+    client = Client(Settings(address=arguments.http_addr, token=arguments.token))
+    try:
+        return client.request(method, PATH)
+    except ApiError as error:
+        text = error.text.strip() or error
+        if error.status == 404:
+            text = "the plugin is not installed and configured on this agent, or on the leader"
+        print(f"Error: {text}", file=sys.stderr)
+        return None
+
+
+def _status(arguments: argparse.Namespace) -> int:
+    if (response := _send("GET", arguments)) is None:
+        return 1
+    report = msgspec.json.decode(response.body, type=Report)
+    if last := report.last:
+        print(f"Last backup   {_time(last.time_ms)}, index {last.index}, {last.size_bytes} bytes")
+        print(f"File          {last.node}:{last.file}")
+    else:
+        print("Last backup   none")
+    if failure := report.failure:
+        print(f"Failed        {_time(failure.time_ms)} on {failure.node}: {failure.error}")
+    print(f"Next backup   {_time(report.next_time_ms)}")
+    return 0 if last and not failure else 1
+
+
+def _now(arguments: argparse.Namespace) -> int:
+    if _send("POST", arguments) is None:
+        return 1
+    print("The leader begins a backup; see `registry backup status`")
+    return 0
+
+
+def _time(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+COMMANDS = [
+    CliCommand(
+        name="backup status",
+        help="Show the last scheduled snapshot, and when the next one is due",
+        configure=_configure,
+        run=_status,
+    ),
+    CliCommand(
+        name="backup now",
+        help="Make the leader save a snapshot into its backup directory",
+        configure=_configure,
+        run=_now,
+    ),
+]

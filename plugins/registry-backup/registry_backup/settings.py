@@ -1,0 +1,23 @@
+"""The settings in `plugins.settings.backup`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+_YEAR_S = 365 * 24 * 3600
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """`directory` has no default: without it the plugin does nothing."""
+
+    directory: str
+    interval_s: Annotated[float, msgspec.Meta(ge=1, le=_YEAR_S)] = 3600.0
+    #: How many snapshots stay in the directory.
+    keep: Annotated[int, msgspec.Meta(ge=1)] = 24
+
+    def __post_init__(self) -> None:
+        if not Path(self.directory).is_absolute():
+            raise ValueError("directory must be an absolute path")

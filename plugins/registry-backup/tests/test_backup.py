@@ -1,0 +1,200 @@
+"""Backups of a running agent: schedule, trial load, retention, status and rights."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import stat
+import sys
+import time
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+# Import the package from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+import registry_backup
+from registry_backup import commands, schedule
+from registry_backup.directory import Directory
+from registry_backup.settings import Settings
+from registry_backup.status import Backup, Failure, Status
+
+from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.guarded import ACL, Guarded
+from support.waiting import until
+
+
+def section(directory: Path, **more: Any) -> dict[str, Any]:
+    return {"plugins": {"settings": {"backup": {"directory": str(directory), **more}}}}
+
+
+def agent_with(config: dict[str, Any]) -> AbstractAsyncContextManager[InProcessAgent]:
+    return agent_in_process({"backup": registry_backup}, config=config)
+
+
+async def status_of(agent: InProcessAgent) -> Any:
+    return (await agent.http.get("/v1/backup")).raise_for_status().json()
+
+
+async def next_backup(agent: InProcessAgent, after: Path | None = None) -> Path:
+    """Wait until the status names another file than `after`, and return it."""
+
+    async def is_saved() -> bool:
+        last = (await status_of(agent))["Last"]
+        return last is not None and last["File"] != str(after)
+
+    await until(is_saved)
+    return Path((await status_of(agent))["Last"]["File"])
+
+
+async def back_up(agent: InProcessAgent, after: Path) -> Path:
+    assert (await agent.http.post("/v1/backup")).status_code == 200
+    return await next_backup(agent, after)
+
+
+async def run(command: str, agent: InProcessAgent) -> int:
+    (found,) = [each for each in commands.COMMANDS if each.name == f"backup {command}"]
+    parser = argparse.ArgumentParser()
+    found.configure(parser)
+    arguments = parser.parse_args([f"-http-addr={agent.http.base_url}"])
+    return await asyncio.to_thread(found.run, arguments)
+
+
+async def test_backups_are_private_can_be_restored_and_old_ones_go(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    directory = tmp_path / "new"
+    async with agent_with(section(directory, keep=2)) as agent:
+        first = await next_backup(agent)
+        await agent.http.put("/v1/kv/a", content=b"saved")
+        second = await back_up(agent, first)
+        assert await run("now", agent) == 0
+        third = await next_backup(agent, second)
+        await until(lambda: set(directory.iterdir()) == {second, third})
+        assert [stat.S_IMODE(each.stat().st_mode) for each in (directory, third)] == [0o700, 0o600]
+
+        status = await status_of(agent)
+        assert status["NextTimeMs"] == status["Last"]["TimeMs"] + 3_600_000
+        assert status["Last"]["SizeBytes"] == third.stat().st_size
+        assert await run("status", agent) == 0
+        assert f"File          test-node:{third}\n" in capsys.readouterr().out
+        assert "consul_plugins_backup_saved 3\n" in (await agent.http.get("/metrics")).text
+
+        await agent.http.put("/v1/kv/a", content=b"changed")
+        (await agent.http.put("/v1/snapshot", content=third.read_bytes())).raise_for_status()
+        assert (await agent.http.get("/v1/kv/a?raw")).text == "saved"
+        assert agent.report("backup")["Errors"] == []
+
+
+async def test_a_damaged_snapshot_does_not_count_and_deletes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("registry.plugins.supervisor.PAUSE_S_FIRST", 0.05)
+    async with agent_with(section(tmp_path, keep=1)) as agent:
+        good = await next_backup(agent)
+        with monkeypatch.context() as damage:
+            damage.setattr(schedule, "sync", lambda file: file.truncate(file.tell() // 2))
+            await agent.http.post("/v1/backup")
+            await until(lambda: agent.report("backup")["Errors"])
+            status = await status_of(agent)
+            assert status["Last"]["File"] == str(good)
+            assert status["Failure"]["Error"].startswith("Corrupt: ")
+            await until(lambda: list(tmp_path.iterdir()) == [good])
+            assert await run("status", agent) == 1
+            assert "on test-node: Corrupt: " in capsys.readouterr().out
+        retried = await next_backup(agent, good)
+        assert (await status_of(agent))["Failure"] is None
+        await until(lambda: list(tmp_path.iterdir()) == [retried])
+
+
+async def test_it_does_nothing_until_a_reload_configures_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with agent_with({}) as agent:
+        assert (await agent.http.get("/v1/backup")).status_code == 404
+        assert agent.report("backup")["Tasks"] == []
+        agent.write_config("backup.json", section(tmp_path))
+        await agent.http.put("/v1/agent/reload")
+        first = await next_backup(agent)
+        monkeypatch.setattr(schedule, "_now_ms", lambda: time.time_ns() // 1_000_000 + 60_000)
+        agent.write_config("backup.json", section(tmp_path, interval_s=60))
+        await agent.http.put("/v1/agent/reload")
+        await next_backup(agent, first)
+
+
+async def test_with_access_control_it_needs_no_token_but_its_clients_do(tmp_path: Path) -> None:
+    async with agent_with({**section(tmp_path), "acl": ACL}) as started:
+        agent = Guarded(started)
+        await until(lambda: list(tmp_path.glob("*.snap")))
+        operator = (await agent.issue('operator = "write"')).secret
+        assert (await agent.send("GET backup", "")).status_code == 403
+        assert (await agent.send("GET backup", operator)).status_code == 200
+        assert (await agent.send("POST backup", operator)).status_code == 403
+        assert (await agent.send("POST backup")).status_code == 200
+
+
+def saved_at(time_ms: int) -> Backup:
+    return Backup(time_ms=time_ms, node="n", file="f", index=1, size_bytes=1)
+
+
+@pytest.mark.parametrize(
+    ("status", "due_ms"),
+    [
+        pytest.param(Status(), 50_000, id="first"),
+        pytest.param(Status(last=saved_at(45_000)), 55_000, id="after-the-interval"),
+        pytest.param(Status(last=saved_at(1_000)), 50_000, id="missed"),
+        pytest.param(Status(last=saved_at(51_000)), 61_000, id="other-clock-a-little-ahead"),
+        pytest.param(Status(last=saved_at(900_000)), 50_000, id="other-clock-far-ahead"),
+        pytest.param(
+            Status(last=saved_at(45_000), failure=Failure(time_ms=46_000, node="n", error="e")),
+            50_000,
+            id="failed",
+        ),
+    ],
+)
+def test_when_a_backup_is_due(status: Status, due_ms: int) -> None:
+    assert status.due_ms(interval_s=10, now_ms=50_000) == due_ms
+
+
+def test_retention_spares_the_latest_snapshot_and_foreign_files(tmp_path: Path) -> None:
+    directory = Directory(tmp_path, "dc1")
+    foreign = {tmp_path / "dc1-by-hand.snap", tmp_path / "dc1-b-19700101T000000.000Z-1.snap"}
+    for path in foreign:
+        path.touch()
+
+    def save(time_ms: int) -> Path:
+        directory.create_partial(1).close()
+        return directory.publish(directory.partial_path(1), time_ms, index=7)
+
+    *_, newest, latest = map(save, (2_000, 3_000, 10_000, 1_005))  # then the clock was set back
+    assert latest.name == "dc1-19700101T000001.005Z-7.snap"
+    assert directory.prune(2, latest) == 2
+    assert set(tmp_path.iterdir()) == {*foreign, newest, latest}
+
+
+def test_a_leader_deletes_partial_files_but_not_those_of_its_successor(tmp_path: Path) -> None:
+    directory = Directory(tmp_path, "dc1")
+    for term in (9, 10, 11):
+        directory.partial_path(term).write_bytes(b"left")
+    directory.create_partial(10).close()
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == {
+        directory.partial_path(10): b"",
+        directory.partial_path(11): b"left",
+    }
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"directory": "relative"},
+        {"directory": "/a", "keep": 0},
+        {"directory": "/a", "interval_s": 0},
+    ],
+)
+def test_invalid_settings_are_rejected(given: dict[str, Any]) -> None:
+    with pytest.raises(msgspec.ValidationError):
+        msgspec.convert(given, Settings)
