@@ -68,3 +68,10 @@ def test_the_example_of_a_log_engine_works(registry_agent: StartAgent, tmp_path:
     client = registry_agent(arguments=arguments, config={"log_engine": "scratch"}).client
     assert client.put("/v1/kv/a").json() is True
     assert client.get("/v1/operator/log").json()["Engine"] == "scratch"
+
+
+def test_the_example_of_a_leader_task_works(registry_agent: StartAgent, tmp_path: Path) -> None:
+    (code,) = re.findall(r"```python\n(# poke\.py\n.*?)```", GUIDE, re.DOTALL)
+    (tmp_path / "poke.py").write_text(code)
+    client = registry_agent(arguments=("-dev", f"-plugin-dir={tmp_path}")).client
+    wait_until(lambda: "\nconsul_plugins_poke_term " in client.get("/metrics").text, "the gauge")
