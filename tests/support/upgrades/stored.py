@@ -10,6 +10,8 @@ from __future__ import annotations
 import base64
 import io
 import tarfile
+import time
+import zlib
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, closing
 from pathlib import Path
@@ -19,6 +21,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 
+from registry.agent.local.check_states import boot_id
 from registry.client import Client
 from registry.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
@@ -53,7 +56,10 @@ class StoredVersion(msgspec.Struct, frozen=True):
     def write_directory(self, data_dir: Path) -> None:
         for name, content in self.files.items():
             make_private_directory((data_dir / name).parent)
-            replace_private_file(data_dir / name, unquote_to_bytes(content))
+            raw = unquote_to_bytes(content)
+            replace_private_file(
+                data_dir / name, _just_saved(raw) if name == "check-states" else raw
+            )
         batch = Batch()
         for key, value in self.store.items():
             batch.put(unquote_to_bytes(key), unquote_to_bytes(value))
@@ -69,6 +75,15 @@ class StoredVersion(msgspec.Struct, frozen=True):
                 member.size = len(content)
                 tar.addfile(member, io.BytesIO(content))
         return packed.getvalue()
+
+
+def _just_saved(check_states: bytes) -> bytes:
+    """Return the file as if this host had written it: agents ignore states of another boot."""
+    now = {"boot_id": boot_id(), "saved_at": time.time()}
+    states = (msgspec.json.decode(line[9:]) | now for line in check_states.splitlines())
+    return b"".join(
+        b"%08x %b\n" % (zlib.crc32(raw), raw) for raw in map(msgspec.json.encode, states)
+    )
 
 
 def recorded_in(directory: Path) -> dict[str, StoredVersion]:
