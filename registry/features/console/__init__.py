@@ -9,4 +9,7 @@ The UI itself is in `registry/ui`. It also uses the ordinary API and `/v1/stream
     action_runner   on each agent: executes what operators requested in the UI of another one
     search_cache    on each server: the text of the keys, while users search it
     summary_cache   on each server: the summaries of all services
+
+An agent that disables this feature serves no UI, and executes no actions: they wait on the servers
+until they expire. A server then answers searches and summaries from its store, more slowly.
 """
