@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from registry.agent.local import check_states
 from registry.client import ApiError
 from registry.state.level import FEATURE_LEVEL
 from registry.storage.format import FORMAT
@@ -30,14 +28,6 @@ RECORD = "run: PYTHONPATH=tests python -m support.upgrades.stored"
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
 
-@pytest.fixture
-def without_reboot(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Report the boot id of the recording. After a reboot, an agent trusts no state of a check."""
-    (recorded,) = set(re.findall(r'"boot_id":"([^"]*)"', VERSIONS[name].files["check-states"]))
-    monkeypatch.setattr(check_states, "boot_id", lambda: recorded)
-
-
-@pytest.mark.usefixtures("without_reboot")
 @pytest.mark.parametrize("name", VERSIONS)
 def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFixture) -> None:
     stored = VERSIONS[name]
@@ -52,7 +42,6 @@ def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFi
     assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
 
 
-@pytest.mark.usefixtures("without_reboot")
 @pytest.mark.parametrize("name", VERSIONS)
 def test_old_commands_keep_their_meaning(tmp_path: Path, name: str) -> None:
     """Without its state, the server applies the whole log again."""
