@@ -24,7 +24,7 @@ from registry.hooks import CallHandler, PluginContext, hookimpl
 from registry.plugins import calls
 from registry.server.rpc.calls import with_token
 from registry.testing.in_process import agent_in_process
-from support.guarded import ROOT, guarded_agent
+from support.guarded import ACL, ROOT, guarded_agent
 from support.waiting import until
 
 
@@ -68,7 +68,9 @@ class Greeter:
 
 async def test_registry_calls(tmp_path: Path) -> None:
     on_server, on_client = Greeter(), Greeter()
-    async with guarded_agent({"mine": on_server}) as server:
+    no_agent_token = {**ACL, "tokens": {"master": ROOT}}
+    async with guarded_agent({"mine": on_server}, acl=no_agent_token) as server:
+        await on_server.context.call(on_server.manage, "as the server")
         join = (f"-join=127.0.0.1:{server.ports.serf_lan}", "-node=client")
         acl = {"enabled": True, "tokens": {"agent": await server.token(node="client:write")}}
         async with guarded_agent({"mine": on_client}, join, tmp_path, acl=acl):
@@ -79,7 +81,10 @@ async def test_registry_calls(tmp_path: Path) -> None:
             with pytest.raises(PermissionDenied):
                 await call(greet, "anonymous", token="")
             await call(manage, "as an operator", token=ROOT)
-    assert (on_server.received, on_client.received) == (["hello", "as an operator"], [])
+    assert (on_server.received, on_client.received) == (
+        ["as the server", "hello", "as an operator"],
+        [],
+    )
 
 
 async def test_a_stranger_reaches_no_handler() -> None:
