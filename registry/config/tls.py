@@ -89,11 +89,11 @@ def accepting_context(
     return context
 
 
-def dialling_context(config: AgentConfig, listener: Listener = "internal_rpc") -> ssl.SSLContext:
-    """Return the context for connections to such a listener. The caller checks the peer's name."""
+def dialling_context(config: AgentConfig) -> ssl.SSLContext:
+    """Return the context for connections to the server port. The caller checks the peer's name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    return _context(context, config, listener)
+    return _context(context, config, "internal_rpc")
 
 
 def issued_file(config: AgentConfig) -> Path:

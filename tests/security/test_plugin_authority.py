@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import uuid
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -19,6 +20,8 @@ from support.closed_agent import ROOT, ClosedAgent
 
 pytestmark = pytest.mark.slow
 
+CONFIGURATION = "/v1/operator/raft/configuration"
+
 
 class Agents:
     """Agents in this process that deny by default, each with a plugin."""
@@ -33,9 +36,11 @@ class Agents:
         ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))
         config: dict[str, Any] = {
             "node_name": name,
+            "primary_datacenter": "dc1",
             "ports": ports if http else ports | {"http": -1},
             "retry_join": self._seeds[:1],
             "performance": {"raft_multiplier": 3},
+            "autopilot": {"server_stabilization_time": "0s"},
             "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
         }
         self._seeds.append(f"127.0.0.1:{ports['serf_lan']}")
@@ -65,12 +70,38 @@ async def test_a_follower_needs_no_token_and_its_own_cannot_be_forged(tmp_path: 
         path.write_bytes(b"".join([part async for part in api.snapshots.save()]))
         assert (await api.snapshots.verify(path)).index > 0
 
-        peers = (await leader.root("GET /v1/operator/raft/configuration"))["Servers"]
+        peers = (await leader.root(f"GET {CONFIGURATION}"))["Servers"]
         for server_id in (*(each["ID"] for each in peers), "unknown", ""):
             for agent in (leader, follower):
                 for request in ("GET /v1/kv/a", "PUT /v1/kv/a", "GET /v1/snapshot"):
                     assert await agent.status(f"server:{server_id}:{'0' * 64}", request) == 403
         assert await api.kv.put("b", b"3")
+
+        # The former leader now needs the confirmation, and a waiting watch moves with the lead.
+        await leader.until(CONFIGURATION, lambda found: all(s["Voter"] for s in found["Servers"]))
+        async with asyncio.TaskGroup() as group:
+            waiting = group.create_task(anext(changes))
+            await leader.root("POST /v1/operator/raft/transfer-leader")
+            assert await at_leader.kv.delete("a")
+        assert waiting.result() is None
+
+
+async def test_the_authority_of_a_server_ends_with_its_datacenter(tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        agents = Agents(stack, tmp_path)
+        primary, at_primary = await agents.leader()
+        wan = (await primary.root("GET /v1/agent/self"))["DebugConfig"]["SerfPortWAN"]
+        arguments = "-server", "-bootstrap", "-datacenter=dc2", f"-retry-join-wan=127.0.0.1:{wan}"
+        plugin = ActingPlugin(*EVERYTHING)
+        _, api = await Agents(stack, tmp_path).start("t1", plugin, *arguments, replication=ROOT)
+        await at_primary.kv.put("a", b"in dc1")
+        assert await anext(api.kv.get("a").watch()) is None
+        assert await api.kv.put("a", b"in dc2")
+        await primary.until("/v1/catalog/datacenters", lambda names: len(names) == 2)
+        there = api.using(datacenter="dc1")
+        with pytest.raises(PermissionDenied):
+            await anext(there.kv.get("a").watch())
+        assert await there.using(token=ROOT).kv.list("") == await at_primary.kv.list("")
 
 
 async def test_a_client_agent_has_the_declared_rights_that_its_token_has(tmp_path: Path) -> None:

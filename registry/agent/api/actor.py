@@ -10,7 +10,7 @@ from typing import Any, Literal, TypeVar
 
 from msgspec.structs import replace
 
-from registry.acl.rights import ALL_RIGHTS, CommonRights, Need, Rights
+from registry.acl.rights import ALL_RIGHTS, NO_RIGHTS, CommonRights, Need, Rights
 from registry.agent.facade import AgentFacade
 from registry.errors import (
     CommandRefused,
@@ -68,7 +68,10 @@ class Actor:
         """Return the rights of the token. Call it on the agent's event loop."""
         if self._is_server:
             return ALL_RIGHTS
-        return await self.agent.acting_as(self.current_token()).rights()
+        rights = await self.agent.acting_as(self.current_token()).rights()
+        if rights is NO_RIGHTS and self.token is None:  # from the down policy, so worth a retry
+            raise Unavailable("no server can resolve the token for plugins")
+        return rights
 
     async def rights(self) -> Rights:
         of_token, declared = await self.run(self.token_rights), self.declared()

@@ -73,7 +73,7 @@ def _describe(plugin: dict[str, Any]) -> None:
         ["Source", plugin["Source"]],
         ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in all"],
         *_settings(plugin),
-        *(["Permission", rule] for rule in plugin["Permissions"]),
+        *(["Permission", rule] for rule in plugin.get("Permissions", ())),
         *(["Hook", late.get(hook, hook)] for hook in plugin["Hooks"]),
         *(["Task", _task(task)] for task in plugin.get("Tasks", ())),
         *(["Error", str(error)] for error in plugin["Errors"]),

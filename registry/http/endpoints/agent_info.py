@@ -140,6 +140,7 @@ class PluginObject(TypedDict):
     Version: str
     Source: str
     Hooks: list[str]
+    Permissions: list[str]
     NeedsRestart: list[str]
     Errors: list[str]
     ErrorCount: int

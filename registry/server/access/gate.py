@@ -105,13 +105,14 @@ class Gate:
 
     def clearance(self, token: str, ignores_token: bool = False) -> Clearance:
         """The current rights of a token. Raises `TokenNotFound`, unless `ignores_token`."""
+        # First, because a secondary datacenter gives unknown tokens the rights of its down policy.
+        if is_server_token(token) and self.server_tokens.is_valid(token):
+            return _SERVER
         known = self._known.get(token)
         if known is None or known.version != self._version:
             known = self._look_up(token)
         if known is not None and not (known.ends_s and known.ends_s <= time.time()):
             return known
-        if self.server_tokens.is_valid(token):
-            return _SERVER
         if ignores_token:
             return _UNKNOWN
         raise TokenNotFound

@@ -77,6 +77,11 @@ def test_a_plugin_that_waits_for_settings_is_described(capsys: pytest.CaptureFix
     ]
 
 
+def test_permissions_are_described(capsys: pytest.CaptureFixture[str]) -> None:
+    (line,) = described(capsys, Permissions=['acl = "write"'])
+    assert line == 'Permission  acl = "write"'
+
+
 def test_tasks_are_described(capsys: pytest.CaptureFixture[str]) -> None:
     tasks = [
         {"Name": "a", "State": "running", "Failures": 0, "LastError": ""},

@@ -22,6 +22,7 @@ from registry.errors import (
     Rejected,
     TooLarge,
     TransactionFailed,
+    Unavailable,
 )
 from registry.hooks import HttpRoute, hookimpl
 from registry.plugin_api import Api, KeyOperation, Rule
@@ -153,6 +154,14 @@ async def test_a_local_service_and_its_token_are_not_stored(tmp_path: Path) -> N
     async with agent_in_process(arguments=arguments, data_dir=tmp_path) as agent:
         assert list((await agent.http.get("/v1/agent/services")).json()) == ["stored"]
         assert (await agent.http.get("/v1/agent/checks")).json() == {}
+
+
+async def test_a_client_agent_without_servers_is_unavailable_and_not_denied(tmp_path: Path) -> None:
+    plugin = ActingPlugin(*EVERYTHING)
+    config = {"acl": {"enabled": True}, "performance": {"rpc_hold_timeout": "10ms"}}
+    async with agent_in_process({"mine": plugin}, config=config, arguments=(), data_dir=tmp_path):
+        with pytest.raises(Unavailable):
+            await (await plugin.api()).agent.register({"Name": "web"})
 
 
 UNDECLARED: dict[str, Callable[[Api], Awaitable[object]]] = {
