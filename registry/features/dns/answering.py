@@ -41,6 +41,7 @@ from registry.log_limiter import LogLimiter
 from registry.membership.addresses import format_address
 from registry.shares import Budget, current_caller
 from registry.state.base import ReadOptions, ReadResult
+from registry.state.catalog.queries import NodeServices
 from registry.values.catalog import InstanceHealth
 from registry.values.durations import MILLISECOND, format_duration
 
@@ -190,6 +191,10 @@ class Answerer:
         async with asyncio.timeout(LIMIT_S):
             if isinstance(step, Read):
                 read = await agent.read(step.query, self._options)
+                if read.value is None and is_local and self._is_own_node(step.query):
+                    # An agent serves before its first sync, and resolvers would cache NXDOMAIN.
+                    await self.agent.sync_local()
+                    read = await agent.read(step.query, ReadOptions())
                 self._count_stale(read)
                 return read.value
             if (lookup := self._lookups.get(step.kind)) is None:  # its feature is disabled
@@ -201,6 +206,10 @@ class Answerer:
     def _count_stale(self, read: ReadResult | None) -> None:
         if read is not None and read.mode == "stale" and read.last_contact_ms > STALE_MS:
             self.agent.metrics.count("dns.stale_queries")
+
+    def _is_own_node(self, query: object) -> bool:
+        own = self.agent.node_name.lower()
+        return isinstance(query, NodeServices) and query.node.lower() == own
 
     async def _apply_filters(self, step: Choose) -> list[InstanceHealth]:
         """Return the instances that all plugin filters keep. Filters run one after another."""

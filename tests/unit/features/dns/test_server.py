@@ -76,6 +76,22 @@ def over_tcp(request: pytest.FixtureRequest) -> bool:
     return bool(request.param)
 
 
+async def test_an_agent_knows_its_own_node_before_its_first_sync() -> None:
+    backend, synced = InstantBackend(), list[str]()
+
+    async def sync() -> None:
+        synced.append(facade.node_name)
+        await backend.write(Register(node=facade.node_name, address="10.0.0.7"))
+
+    facade = make_facade(backend=backend, sync_local=sync)
+    async with serving(facade) as running:
+        assert (await ask(running.port, "other.node.consul.")).rcode() == Rcode.NXDOMAIN
+        for _ in range(2):
+            (found,) = (await ask(running.port, f"{facade.node_name.upper()}.node.consul.")).answer
+            assert found.to_text().endswith("IN A 10.0.0.7")
+    assert len(synced) == 1
+
+
 async def test_a_question_is_answered(over_tcp: bool, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG, "registry.agent.dns")
     facade = make_facade(backend=await backend_with())
