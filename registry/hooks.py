@@ -476,6 +476,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     | `user` | the `Identity` that an auth method has found, or None |
     | `auth` | the `Rights` of the client's token |
     | `state.api` | a `registry.plugin_api.Api` with these rights, not with those of the plugin |
+    | `state.settings` | the plugin's current settings, or None |
     | `state.api_request` | the `ApiRequest`, as the core's handlers see it, with its `token` |
 
     A mounted application's lifespan begins after `registry_start`, and ends before `registry_stop`
@@ -485,6 +486,9 @@ class HttpRoute(msgspec.Struct, frozen=True):
     neither read nor sent anything. A body above `body_bytes_max` gets 413. `operations` describe a
     `Route` for `/v1/openapi.json` (`registry.http.operations`), one for each form of the path.
     Without them, the document has only the endpoint's docstring.
+
+    Set `waits` for long polls and event streams. Such requests are limited like blocking reads, and
+    not like work: 16,384 instead of 512 for each plugin. So they must hold little while they wait.
     """
 
     route: Route | Mount
@@ -492,6 +496,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     operations: tuple[Any, ...] = ()
     limit_s: Annotated[float, msgspec.Meta(gt=0)] = 60.0
     body_bytes_max: Annotated[int, msgspec.Meta(ge=0)] = 1 << 20
+    waits: bool = False
 
     def __post_init__(self) -> None:
         from starlette import routing  # late: the command line does not need it
@@ -933,8 +938,9 @@ def registry_settings() -> type[msgspec.Struct]:
 
     Called once at start and at each reload, on every agent; must not block. The configured values
     are converted strictly; invalid ones are rejected with an error that names plugin and key. If a
-    field has no default, the plugin stays inactive until the configuration sets it. If this raises,
-    the plugin has no settings, and a configuration with settings for it is rejected. Since 0.2.
+    field has no default, or `__post_init__` rejects the defaults with `ValueError`, the plugin is
+    inactive while the configuration has no settings for it. If this raises, the plugin has no
+    settings, and a configuration with settings for it is rejected. Since 0.2.
     """
     raise NotImplementedError
 
@@ -963,7 +969,10 @@ async def registry_start(context: PluginContext) -> None:
 
 @hookspec
 async def registry_stop(context: PluginContext) -> None:
-    """Save data that must last. The agent is stopping; its HTTP API still works.
+    """Save data that must last. The agent is stopping, or a reload has made the plugin inactive.
+
+    The HTTP API still works. A stopping agent serves requests until it has left the cluster, so the
+    plugin's validators and routes are still called after this, and should keep working.
 
     Called once, after `registry_start` succeeded or if the plugin has none, on the plugin's own
     event loop. Time limit: 5 seconds; then the plugin's tasks are cancelled. Since 0.2.

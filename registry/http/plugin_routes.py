@@ -78,13 +78,14 @@ async def _handle(
     if state is None:
         raise HttpError(503, f"the application of plugin {given.record.name} is not started")
     copy = _request_for_plugin(request, asyncio.get_running_loop())
+    settings = request.agent.plugins.settings_of(given.record.name)
     response = await call.response(
         given.serve,
         request,
         given.body_bytes_max,
         user=request.identity,
         auth=await request.agent.rights(),
-        state={**state, "api": caller_api(copy), "api_request": copy},
+        state={**state, "api": caller_api(copy), "api_request": copy, "settings": settings},
     )
     response.headers = [
         (name, _public_location(request, text) if name == "Location" else text)

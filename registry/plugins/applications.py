@@ -106,7 +106,7 @@ class GuardedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
         )
         try:
             async with limit:
-                await self.record.call_for_client(self.hook, run, limit_s=None)
+                await self.record.call_for_client(self.hook, run, limit_s=None, waits=self.waits)
         except TimeoutError as error:
             raise self.record.failed(self.hook, TimeoutError(timeout_text(self.limit_s))) from error
 

@@ -6,6 +6,7 @@ import difflib
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -155,7 +156,7 @@ class Plugins:
         """Convert `plugins.settings` to the plugins' own types, without using the result yet.
 
         Raises `ConfigError` with the plugin and the key. A plugin without settings in `given` gets
-        its defaults. It is left out if a setting without default is missing.
+        its defaults. It is left out if these are incomplete or invalid.
         """
         types = {
             record.name: self._settings_type(record)
@@ -173,8 +174,9 @@ class Plugins:
                 continue
             if name in given:
                 judged[name] = read_settings(name, kind, given[name])
-            elif not any(one.required for one in msgspec.structs.fields(kind)):
-                judged[name] = kind()
+            else:
+                with suppress(ConfigError):
+                    judged[name] = read_settings(name, kind, {})
         return judged
 
     def configure(self, settings: Mapping[str, msgspec.Struct]) -> None:

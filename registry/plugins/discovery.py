@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import os
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -18,6 +19,10 @@ from registry.errors import ConfigError
 #: The entry point group of plugins.
 GROUP = "registry"
 
+#: The environment variable with the names of installed plugins to ignore, separated by commas.
+#: Unlike `plugins.disable`, it also applies to the command line.
+IGNORE_VARIABLE = "REGISTRY_IGNORE_PLUGINS"
+
 
 class FoundPlugin(msgspec.Struct, frozen=True):
     """A plugin that was found but not loaded yet."""
@@ -29,7 +34,8 @@ class FoundPlugin(msgspec.Struct, frozen=True):
 
 
 def installed() -> list[FoundPlugin]:
-    """The plugins of installed distributions, by name."""
+    """The plugins of installed distributions, by name, except the ignored ones."""
+    ignored = {name.strip() for name in os.environ.get(IGNORE_VARIABLE, "").split(",")}
     return [
         FoundPlugin(
             name=point.name,
@@ -38,6 +44,7 @@ def installed() -> list[FoundPlugin]:
             load=point.load,
         )
         for point in sorted(entry_points(group=GROUP), key=lambda point: point.name)
+        if point.name not in ignored
     ]
 
 

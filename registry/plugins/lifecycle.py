@@ -129,12 +129,14 @@ class Lifecycle:
         await self._serve({*self._plugins.http_routes(), *front_ends})
 
     async def settings_changed(self, names: set[str]) -> None:
-        """Inform these plugins about new settings. Start plugins that were waiting for them."""
+        """Inform these plugins about new settings. Start and stop those that got or lost them."""
         running, serving = dict(self._started), self._serving
         await self.start()
         async with asyncio.TaskGroup() as group:
             for record, context in running.items():
-                if record.name in names:
+                if not self._plugins.is_configured(record):
+                    group.create_task(self._stop(record, self._started.pop(record)))
+                elif record.name in names:
                     group.create_task(self._call(record, CHANGED, context, CHANGED_LIMIT_S))
             for each in serving & self._serving:
                 if isinstance(each, GuardedFrontEnd) and each.record.name in names:

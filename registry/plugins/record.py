@@ -18,7 +18,7 @@ from registry.acl.rights import NO_RIGHTS, Rights
 from registry.errors import Overloaded, PluginError, RegistryError
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, PluginThreads
-from registry.shares import Budget, current_caller
+from registry.shares import BLOCKING_MAX, Budget, current_caller
 from registry.urls import with_shown_urls
 
 logger = logging.getLogger("registry.plugins")
@@ -129,6 +129,7 @@ class PluginRecord:
     _started: asyncio.Event = field(default_factory=asyncio.Event)
     _turns: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(GUARDED_MAX))
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
+    _waiting: Budget = field(default_factory=lambda: Budget(BLOCKING_MAX, "waiting requests"))
 
     def __post_init__(self) -> None:
         self.threads = PluginThreads(self.name)
@@ -222,14 +223,17 @@ class PluginRecord:
         *arguments: Any,
         limit_s: float | None,
         allowed_errors: _ErrorTypes = (),
+        waits: bool = False,
     ) -> Any:
         """Run a function of the plugin and await its result on the agent's event loop.
 
         An async function runs on the plugin's event loop, any other one in a worker thread. With
-        `limit_s` None, the caller sets the time limit by cancelling.
+        `limit_s` None, the caller sets the time limit by cancelling. An async function that `waits`
+        does not count as work.
         """
         with self._recorded(hook, allowed_errors):
-            submit = self.threads.submit_async if is_async(function) else self.threads.submit
+            on_loop = partial(self.threads.submit_async, waits=waits)
+            submit = on_loop if is_async(function) else self.threads.submit
             waiting = asyncio.wrap_future(submit(function, *arguments))
             try:
                 # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
@@ -241,13 +245,20 @@ class PluginRecord:
                 waiting.cancel()  # no longer needed
 
     async def call_for_client(
-        self, hook: str, function: Callable[..., Any], *arguments: Any, limit_s: float | None
+        self,
+        hook: str,
+        function: Callable[..., Any],
+        *arguments: Any,
+        limit_s: float | None,
+        waits: bool = False,
     ) -> Any:
         """Like `call`, for a route. Raises `Overloaded` if its client has more than its share."""
+        call = partial(self.call, hook, function, *arguments, limit_s=limit_s, waits=waits)
+        if waits:
+            return await self._waiting.run(current_caller.get(), 1, call)
         # Cancelled calls count until the plugin has ended them. They must leave room for others.
         if self.threads.outstanding >= OUTSTANDING_MAX - 2 * GUARDED_MAX:
             raise Overloaded(f"plugin {self.name} is busy; retry later")
-        call = partial(self.call, hook, function, *arguments, limit_s=limit_s)
         return await self._requests.run(current_caller.get(), 1, call)
 
     async def call_guarded(

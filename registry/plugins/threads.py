@@ -5,7 +5,7 @@ hangs, it blocks only its own event loop or one of its workers, and the caller s
 time limit. The threads are daemons, because a hanging plugin must not keep the process from ending.
 `concurrent.futures.ThreadPoolExecutor` joins its threads at exit, so it cannot be used here.
 
-Threads are started when they are first needed: a plugin that only provides a file format has none.
+Threads are started when they are needed, and idle workers end: an unused plugin has no thread.
 """
 
 from __future__ import annotations
@@ -21,12 +21,20 @@ from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
+from registry.shares import BLOCKING_MAX
 
 #: Worker threads per plugin. Several, so that one hanging call does not delay the others.
 WORKERS_MAX = 4
 
+#: A worker ends after this time without a call.
+IDLE_S = 1.0
+
 #: How many calls of one plugin may be running or waiting: a hanging plugin must not collect more.
 OUTSTANDING_MAX = 1024
+
+#: The same for requests that wait, such as long polls: twice the number that clients can have,
+#: because a cancelled call counts until it has ended.
+WAITING_MAX = 2 * BLOCKING_MAX
 
 #: How long `close` waits for the plugin's event loop to end.
 CLOSE_LIMIT_S = 2.0
@@ -40,8 +48,11 @@ class PluginThreads:
         self._lock = threading.Lock()
         #: The number of calls that have not ended, including those whose caller stopped waiting.
         self.outstanding = 0
+        #: The same for calls that wait. They do not count as `outstanding`.
+        self.waiting = 0
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._workers = 0
+        #: Workers without a call, less the calls that wait for a worker.
         self._idle = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._loop_thread: threading.Thread | None = None
@@ -52,28 +63,32 @@ class PluginThreads:
         self._admit()
         future: Future[Any] = Future()
         with self._lock:
-            if self._idle:
+            if self._idle > 0 or self._workers == WORKERS_MAX:
                 self._idle -= 1
-            elif self._workers < WORKERS_MAX:
+            else:
                 self._workers += 1
                 name = f"plugin-{self.name}-{self._workers}"
                 threading.Thread(target=self._work, name=name, daemon=True).start()
         self._jobs.put(partial(_run, future, function, arguments))
         return future
 
-    def submit_async(self, function: Callable[..., Any], *arguments: Any) -> Future[Any]:
+    def submit_async(
+        self, function: Callable[..., Any], *arguments: Any, waits: bool = False
+    ) -> Future[Any]:
         """Call a function on the plugin's event loop, and await its result if it is awaitable.
 
-        Cancelling the future cancels the call. Raises `Overloaded` like `submit`.
+        Cancelling the future cancels the call. Raises `Overloaded` like `submit`. A call that
+        `waits` has a limit of its own.
         """
         loop = self.loop()
-        self._admit()
+        self._admit(waits)
         future: Future[Any] = Future()
 
         def start() -> None:
             task = loop.create_task(_awaited(function, arguments))
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
+            task.add_done_callback(lambda _: self._ended(waits))
             task.add_done_callback(lambda task: self._hand_over(task, future))
             future.add_done_callback(lambda _: pass_on_cancellation(task))
 
@@ -115,20 +130,24 @@ class PluginThreads:
         loop.call_soon_threadsafe(loop.stop)
         return thread
 
-    def _admit(self) -> None:
+    def _admit(self, waits: bool = False) -> None:
         with self._lock:
-            if self.outstanding >= OUTSTANDING_MAX:
-                raise Overloaded(
-                    f"plugin {self.name} has {self.outstanding} calls that have not ended"
-                )
-            self.outstanding += 1
+            count = self.waiting if waits else self.outstanding
+            if count >= (WAITING_MAX if waits else OUTSTANDING_MAX):
+                raise Overloaded(f"plugin {self.name} has {count} calls that have not ended")
+            self._count(1, waits)
 
-    def _ended(self) -> None:
+    def _ended(self, waits: bool = False) -> None:
         with self._lock:
-            self.outstanding -= 1
+            self._count(-1, waits)
+
+    def _count(self, calls: int, waits: bool) -> None:
+        if waits:
+            self.waiting += calls
+        else:
+            self.outstanding += calls
 
     def _hand_over(self, task: asyncio.Task[Any], future: Future[Any]) -> None:
-        self._ended()
         if not future.set_running_or_notify_cancel():
             return  # the caller has cancelled
         if task.cancelled():
@@ -139,11 +158,22 @@ class PluginThreads:
             future.set_result(task.result())
 
     def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
+        while (job := self._next_job()) is not None:
             job()
             self._ended()
             with self._lock:
                 self._idle += 1
+
+    def _next_job(self) -> Callable[[], None] | None:
+        """Wait for a call. None ends the worker."""
+        while True:
+            with suppress(queue.Empty):
+                return self._jobs.get(timeout=IDLE_S)
+            with self._lock:
+                if self._idle > 0:  # otherwise `submit` has just counted on this worker
+                    self._idle -= 1
+                    self._workers -= 1
+                    return None
 
     def _serve(self, started: Future[asyncio.AbstractEventLoop]) -> None:
         with asyncio.Runner() as runner:

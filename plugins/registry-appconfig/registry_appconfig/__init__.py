@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from registry.hooks import CliCommand, HttpRoute, PluginContext, hookimpl
+from registry.hooks import CliCommand, HttpRoute, hookimpl
 
 from .settings import Settings
 
@@ -23,32 +23,17 @@ def registry_settings() -> type[msgspec.Struct]:
 
 
 @hookimpl
-async def registry_start(context: PluginContext) -> None:
-    from .route import contexts
-
-    contexts[context.node_id] = context
-
-
-@hookimpl
-async def registry_stop(context: PluginContext) -> None:
-    from .route import contexts
-
-    contexts.pop(context.node_id, None)
-
-
-@hookimpl
 def registry_http_routes() -> list[HttpRoute]:
     from starlette.routing import Route
 
-    from registry.http.plugin_routes import api_endpoint
-
-    from .route import LIMIT_S, OPERATION, PATTERN, serve
+    from .route import LIMIT_S, OPERATION, PATTERN, endpoint
 
     return [
         HttpRoute(
-            Route(PATTERN + "{application:path}", api_endpoint(serve)),
+            Route(PATTERN + "{application:path}", endpoint),
             operations=(OPERATION,),
             limit_s=LIMIT_S,
+            waits=True,
             needs=("key", "{each}", "read"),  # every read has the token of the request
         )
     ]

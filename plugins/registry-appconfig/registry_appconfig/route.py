@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from registry.hooks import PluginContext
+from starlette.requests import Request
+from starlette.responses import Response
+
 from registry.http.api import ApiRequest, ApiResponse, HttpError, index_headers
 from registry.http.operations import (
     JSON_MEDIA,
@@ -19,7 +22,7 @@ from registry.http.operations import (
     QueryFlag,
     Refusal,
 )
-from registry.http.plugin_routes import caller_api
+from registry.http.plugin_routes import api_endpoint, caller_api
 from registry.http.queries import INDEX_HEADERS, READ, read_options
 
 from .formats import FORMATS, Style
@@ -91,12 +94,8 @@ OPERATION: Final = Operation(
     refusals=(
         Refusal(404, "there is no configuration for …"),
         Refusal(422, "…"),
-        Refusal(503, "the plugin is not started yet"),
     ),
 )
-
-#: The plugin context of each agent in this process, by node id. Only tests run several agents.
-contexts: dict[str, PluginContext] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,12 +113,12 @@ class _Rendered:
         return f'W/"{hashlib.sha256(self.body).hexdigest()[:32]}"'
 
 
-async def serve(request: ApiRequest) -> ApiResponse:
+async def endpoint(request: Request) -> Response:
+    return await api_endpoint(partial(serve, request.state.settings))(request)
+
+
+async def serve(settings: Settings, request: ApiRequest) -> ApiResponse:
     """Return the configuration of an application, after waiting for a change if requested."""
-    context = contexts.get(request.agent.node_id)
-    if context is None:
-        raise HttpError(503, "the plugin is not started yet")
-    settings: Settings = context.settings
     options, kv = read_options(request), caller_api(request).kv
     render = _Renderer(request, settings)
     known = _etags(request.headers.get("if-none-match", ""))

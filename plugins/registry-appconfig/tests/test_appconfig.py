@@ -8,8 +8,7 @@ import shlex
 import sys
 from itertools import pairwise
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 import yaml
@@ -25,11 +24,11 @@ from registry_appconfig.reading import take_snapshot
 from registry_appconfig.references import DEPTH_MAX, Expansion, referenced_keys
 from registry_appconfig.settings import Settings
 
-from registry.http.api import ApiResponse, Routes
+from registry.http.api import ApiRequest, ApiResponse, Routes
 from registry.http.endpoints import kv
 from registry.plugin_api import Entry, Read, Result
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import NODE_ID, make_facade
+from registry.testing.serving import make_facade
 
 # Layers
 
@@ -319,9 +318,13 @@ class Registry:
     """The KV store and the endpoint, without a server."""
 
     def __init__(self) -> None:
+        async def serve(request: ApiRequest) -> ApiResponse:
+            return await route.serve(self.settings, request)
+
+        self.settings = Settings()
         routes = Routes()
         (mine,) = registry_appconfig.registry_http_routes()
-        routes.get(route.PATTERN, *mine.operations)(route.serve)
+        routes.get(route.PATTERN, *mine.operations)(serve)
         self._handlers = Handlers(make_facade(), routes, kv.routes)
 
     async def put(self, key: str, value: str) -> None:
@@ -346,15 +349,7 @@ class Registry:
 
 
 @pytest.fixture
-def settings(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """The plugin's context; tests may replace its `settings`."""
-    context = SimpleNamespace(settings=Settings())
-    monkeypatch.setitem(route.contexts, NODE_ID, cast("Any", context))
-    return context
-
-
-@pytest.fixture
-async def registry(settings: SimpleNamespace) -> Registry:
+async def registry() -> Registry:
     registry = Registry()
     await registry.put("config/_shared/default/log/level", "info")
     await registry.put("config/_shared/profile/prod/log/level", "warn")
@@ -419,18 +414,14 @@ async def test_an_invalid_configuration_returns_422(registry: Registry) -> None:
     assert (await registry.data("web?flat"))["db"] == "x"
 
 
-async def test_requests_use_the_current_settings(
-    registry: Registry, settings: SimpleNamespace
-) -> None:
-    settings.settings = Settings(reach=("public/",))
+async def test_requests_use_the_current_settings(registry: Registry) -> None:
+    registry.settings = Settings(reach=("public/",))
     assert await registry.text("web", 422) == (
         "${kv:names/db} is outside `reach` (plugins.settings.appconfig)"
     )
-    settings.settings = Settings(prefix="", shared="", separator="__")
+    registry.settings = Settings(prefix="", shared="", separator="__")
     await registry.put("app/default/a/b", "1")
     assert await registry.data("app?flat") == {"a__b": "1"}
-    route.contexts.clear()
-    assert await registry.text("web", 503) == "the plugin is not started yet"
 
 
 async def test_etag(registry: Registry) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.routing import Route
 
-from registry.hooks import HttpRoute, PluginContext, hookimpl
+from registry.hooks import HttpRoute, hookimpl
 
 from .endpoint import OPERATION, PATH, Endpoint
 from .settings import Settings
@@ -17,16 +17,6 @@ _endpoint = Endpoint()
 @hookimpl
 def registry_settings() -> type[Settings]:
     return Settings
-
-
-@hookimpl
-async def registry_start(context: PluginContext) -> None:
-    _endpoint.configure(context)
-
-
-@hookimpl
-async def registry_settings_changed(context: PluginContext) -> None:
-    _endpoint.configure(context)
 
 
 @hookimpl

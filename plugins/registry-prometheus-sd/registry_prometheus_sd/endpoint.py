@@ -15,8 +15,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from registry.errors import PermissionDenied, TokenNotFound
-from registry.hooks import PluginContext
-from registry.http.api import ApiRequest, HttpError
+from registry.http.api import ApiRequest
 from registry.http.operations import Answer, Operation, Parameter, Refusal
 from registry.http.queries import INSTANCE_CHOICE, InstanceChoice
 from registry.plugin_api import Api
@@ -49,20 +48,13 @@ class Endpoint:
     """The handler and its cache. Use it only on the plugin's event loop."""
 
     def __init__(self) -> None:
-        self._separator: str | None = None
         #: Target groups by a digest of their instances, so clients with any rights can share them.
         self._cache = BoundedDict[bytes, tuple[msgspec.Raw, ...]](CACHED_BYTES_MAX)
         #: Number of conversions, that is, cache misses.
         self.conversions = 0
 
-    def configure(self, context: PluginContext) -> None:
-        """Use the current settings, and clear the cache."""
-        self._separator = context.settings.tag_separator
-        self._cache = BoundedDict(CACHED_BYTES_MAX)
-
     async def serve(self, request: Request) -> Response:
-        if self._separator is None:
-            raise HttpError(503, "prometheus-sd: the agent is starting")
+        separator: str = request.state.settings.tag_separator
         api: Api = request.state.api
         asked: ApiRequest = request.state.api_request
         choice = await InstanceChoice.of(asked)
@@ -77,14 +69,16 @@ class Endpoint:
                     found = list(map(group.create_task, reads))
             except ExceptionGroup as errors:
                 raise errors.exceptions[0] from None
-            groups += (each for task in found for each in self._groups(task.result()))
+            groups += (each for task in found for each in self._groups(task.result(), separator))
         return Response(msgspec.json.encode(groups), media_type="application/json")
 
-    def _groups(self, instances: Sequence[InstanceHealth]) -> tuple[msgspec.Raw, ...]:
-        assert self._separator is not None
-        digest = hashlib.blake2b(msgspec.msgpack.encode(instances), digest_size=16).digest()
+    def _groups(
+        self, instances: Sequence[InstanceHealth], separator: str
+    ) -> tuple[msgspec.Raw, ...]:
+        content = msgspec.msgpack.encode((instances, separator))
+        digest = hashlib.blake2b(content, digest_size=16).digest()
         if (groups := self._cache.use(digest)) is None:
-            targets = (target_group(each, self._separator) for each in instances)
+            targets = (target_group(each, separator) for each in instances)
             groups = tuple(msgspec.Raw(msgspec.json.encode(each)) for each in targets)
             self.conversions += 1
             self._cache.put(digest, groups, _ENTRY_BYTES + sum(map(len, groups)))

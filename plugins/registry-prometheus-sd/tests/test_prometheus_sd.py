@@ -11,7 +11,6 @@ from typing import Any
 import httpx
 import pytest
 from msgspec.structs import replace
-from starlette.requests import Request
 
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -20,7 +19,6 @@ import registry_prometheus_sd
 from registry_prometheus_sd.endpoint import CONCURRENT_MAX, PATH, Endpoint
 from registry_prometheus_sd.targets import health, target_group
 
-from registry.http.api import HttpError
 from registry.testing.in_process import agent_in_process
 from registry.values.catalog import Check, InstanceHealth, Node, Service
 
@@ -150,9 +148,3 @@ async def test_a_service_is_converted_again_after_a_change(monkeypatch: pytest.M
         await register(http, "r1", ID="web-2", Service="web")
         assert await ids(http, "service=web") == ["web-1", "web-2"]
         assert endpoint.conversions == 2
-
-
-async def test_a_request_before_the_start_gets_503() -> None:
-    with pytest.raises(HttpError, match="starting") as caught:
-        await Endpoint().serve(Request({"type": "http"}))
-    assert caught.value.status == 503

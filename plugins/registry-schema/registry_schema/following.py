@@ -19,7 +19,10 @@ LOADING_S = 1.5
 
 
 class WriteValidator:
-    """Validates writes against the current schemas. Use it only on the plugin's event loop."""
+    """Validates writes against the current schemas. Use it only on the plugin's event loop.
+
+    After the plugin has stopped, the last schemas stay in force: the server still takes writes.
+    """
 
     def __init__(self) -> None:
         self._table: Table | None = None
@@ -39,11 +42,6 @@ class WriteValidator:
             )
         else:
             self._set_table(Table(configured, {}, ""))
-
-    def end(self) -> None:
-        """Stop watching and drop the schemas. The next agent has another event loop."""
-        self._stop_watching()
-        self._table, self._loaded = None, asyncio.Event()
 
     def _stop_watching(self) -> None:
         if self._following is not None:

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import Any
 
-import jsonschema_rs
 import msgspec
 
 #: Maximum number of errors in a rejection.
@@ -31,6 +30,8 @@ class Schema:
     """
 
     def __init__(self, document: object) -> None:
+        import jsonschema_rs  # late: only agents with schemas load it
+
         if not isinstance(document, Mapping | bool):
             raise NoSchema("a schema is an object, true or false")
         plain: Any = document if isinstance(document, bool) else dict(document)

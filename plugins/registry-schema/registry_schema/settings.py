@@ -18,13 +18,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     `keys`, if not empty, is a prefix in the KV store with more schemas. Files are read together
     with the settings, so a reload uses their new content, and `prefixes` then holds the contents.
-    Raises `ValueError` for an invalid schema.
+    Raises `ValueError` for an invalid schema, and if neither is set: so the plugin is inactive
+    until it has settings.
     """
 
     prefixes: Mapping[str, dict[str, Any] | bool | str] = {}
     keys: str = ""
 
     def __post_init__(self) -> None:
+        if not self.prefixes and not self.keys:
+            raise ValueError("set prefixes or keys, or remove these settings")
         if self.keys and not self.keys.endswith("/"):
             raise ValueError("keys must end in a slash")
         read = {prefix: _document(prefix, given) for prefix, given in self.prefixes.items()}

@@ -16,6 +16,7 @@ import pytest
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+import registry_schema
 from registry_schema import following
 from registry_schema.following import WriteValidator
 from registry_schema.schema import NoSchema, Schema
@@ -168,6 +169,7 @@ def test_settings(tmp_path: Path) -> None:
         ({"prefixes": {"a/": 5}}, "Expected "),
         ({"prefixes": {"a/": "/no/such/file"}}, "a/: /no/such/file: No such file"),
         ({"prefixes": {"a/": "BAD"}}, "a/: .*bad.json: JSON is malformed"),
+        ({}, "set prefixes or keys"),
         ({"keys": "s"}, "keys must end in a slash"),
     ],
 )
@@ -273,25 +275,28 @@ async def test_schemas_in_the_kv_store_are_followed(
         validator.begin(context)  # the settings change while a write waits
         store.answer(3)
         assert await waiting == ""
-        validator.end()
+        context.settings = Settings(prefixes={"new/": False})
+        validator.begin(context)
 
 
-def test_the_plugin_can_serve_agents_one_after_another() -> None:
-    """The plugin works with several event loops, one after the other, as tests have them."""
-    validator = WriteValidator()
+def test_each_agent_of_a_process_has_its_own_schemas() -> None:
+    (given,) = registry_schema.registry_kv_validators()
 
-    async def live() -> None:
+    async def live(schema: bytes) -> str:
         store = Store()
         async with asyncio.TaskGroup() as group:
-            validator.begin(FakeContext(store, group, keys="s/").as_context())
-            waiting = group.create_task(refused(validator, "app/a", b"1"))
-            await store.requests(1)
-            store.answer(7, entry("s/app/", b"false"))
-            assert "breaks the schema" in await waiting
-            validator.end()
+            waiting = group.create_task(refused(cast("Any", given), "app/a", b"1"))
+            await asyncio.sleep(0)  # the write arrives before the plugin has started
+            context = FakeContext(store, group, keys="s/").as_context()
+            await registry_schema.registry_start(context)
+            store.answer(7, entry("s/app/", schema))
+            reason = await waiting
+            context.settings = Settings(prefixes={"new/": False})  # ends the watch
+            await registry_schema.registry_settings_changed(context)
+        return reason
 
-    asyncio.run(live())
-    asyncio.run(live())
+    assert asyncio.run(live(b"true")) == ""
+    assert "breaks the schema" in asyncio.run(live(b"false"))
 
 
 async def test_writes_are_rejected_if_schemas_do_not_load(monkeypatch: pytest.MonkeyPatch) -> None:

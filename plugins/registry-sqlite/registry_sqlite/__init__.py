@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+from typing import TYPE_CHECKING
+
 from registry.hooks import StorageEngine, hookimpl
 
-from .store import SqliteStore
+if TYPE_CHECKING:
+    from .store import SqliteStore
 
 __version__ = "0.1.0"
 
-__all__ = ["SqliteStore"]
+
+def open_store(directory: Path) -> SqliteStore:
+    from .store import SqliteStore  # late: only servers on this engine load SQLite
+
+    return SqliteStore.open(directory)
 
 
 @hookimpl
 def registry_storage_engines() -> list[StorageEngine]:
-    return [StorageEngine(name="sqlite", open=SqliteStore.open)]
+    return [StorageEngine(name="sqlite", open=open_store)]

@@ -11,8 +11,8 @@ import pytest
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from registry_sqlite import SqliteStore
 from registry_sqlite import store as module
+from registry_sqlite.store import SqliteStore
 
 from registry.errors import Corrupt
 from registry.storage import Batch
@@ -20,7 +20,7 @@ from registry.testing.storage import StoreContract, own, put
 
 
 class TestSqliteStore(StoreContract):
-    engine = "registry_sqlite:SqliteStore.open"
+    engine = "registry_sqlite:open_store"
 
 
 def test_a_damaged_file_raises_a_one_line_error(tmp_path: Path) -> None:

@@ -2,15 +2,25 @@
 
 from __future__ import annotations
 
+from functools import cache
+from typing import TYPE_CHECKING
+
 from registry.hooks import ChangeSink, PluginContext, hookimpl
 from registry.plugin_api import Rule
 
-from .sending import Webhook
 from .settings import Settings
+
+if TYPE_CHECKING:
+    from .sending import Webhook
 
 __version__ = "0.1.0"
 
-_webhook = Webhook()
+
+@cache
+def _webhook() -> Webhook:
+    from .sending import Webhook  # late: only agents with settings load httpx
+
+    return Webhook()
 
 
 @hookimpl
@@ -25,19 +35,19 @@ def registry_permissions(settings: Settings) -> list[Rule]:
 
 @hookimpl
 async def registry_start(context: PluginContext) -> None:
-    await _webhook.configure(context)
+    await _webhook().configure(context)
 
 
 @hookimpl
 async def registry_settings_changed(context: PluginContext) -> None:
-    await _webhook.configure(context)
+    await _webhook().configure(context)
 
 
 @hookimpl
 async def registry_stop() -> None:
-    await _webhook.stop()
+    await _webhook().stop()
 
 
 @hookimpl
 def registry_change_sinks() -> list[ChangeSink]:
-    return [ChangeSink(name="webhook", deliver=_webhook.deliver)]
+    return [ChangeSink(name="webhook", deliver=_webhook().deliver)]

@@ -2,11 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
 from registry.hooks import DefinitionSource, hookimpl
 
-from .readers import load_toml, load_yaml
-
 __version__ = "0.1.0"
+
+
+def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
+    from . import readers  # late: only agents with such files load the parsers
+
+    return readers.load_yaml(path, text)
+
+
+def load_toml(path: Path, text: str) -> Mapping[str, Any]:
+    from . import readers
+
+    return readers.load_toml(path, text)
 
 
 @hookimpl

@@ -181,7 +181,7 @@ async def test_a_plugin_that_fails_to_start_does_not_delay_others(
     assert errors["hangs"][0] == "registry_start: TimeoutError: took longer than 0.05 s"
 
 
-async def test_a_plugin_starts_when_its_settings_are_added(plugins: Plugins) -> None:
+async def test_a_plugin_runs_while_it_has_its_settings(plugins: Plugins) -> None:
     class Needs(Recorder):
         @hookimpl
         def registry_settings(self) -> Any:
@@ -196,6 +196,10 @@ async def test_a_plugin_starts_when_its_settings_are_added(plugins: Plugins) -> 
     configure(plugins, {"waiting": {"pace": 3}})
     await life.settings_changed({"waiting"})
     assert waiting.notes == [("start", 3, "plugin-waiting")]
+    configure(plugins, {})
+    await life.settings_changed({"waiting"})
+    await life.stop()
+    assert waiting.notes[1:] == ["stop"]
 
 
 async def test_the_data_directories_of_plugins(plugins: Plugins, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ import pytest
 from registry.errors import Overloaded
 from registry.plugins import threads as module
 from registry.plugins.threads import WORKERS_MAX, PluginThreads
+from registry.testing.process import wait_until
 
 
 @pytest.fixture
@@ -46,6 +47,31 @@ def test_a_hanging_call_does_not_delay_the_next(threads: PluginThreads) -> None:
     assert threads.outstanding == WORKERS_MAX - 1
     go_on.set()
     assert all(each.result(5) for each in hanging)
+
+
+def test_idle_workers_end_and_no_call_is_lost(
+    threads: PluginThreads, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "IDLE_S", 0.0)  # workers end while further calls arrive
+    workers = set()
+    for count in [1, 2, 2 * WORKERS_MAX] * 20:
+        calls = [threads.submit(threading.current_thread) for _ in range(count)]
+        workers |= {call.result(30) for call in calls}
+    wait_until(lambda: not any(each.is_alive() for each in workers), "the end of all workers")
+
+
+def test_waiting_calls_have_a_limit_of_their_own(
+    threads: PluginThreads, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "OUTSTANDING_MAX", 1)
+    monkeypatch.setattr(module, "WAITING_MAX", 2)
+    calls = [threads.submit_async(asyncio.Event().wait, waits=True) for _ in range(2)]
+    with pytest.raises(Overloaded):
+        threads.submit_async(asyncio.Event().wait, waits=True)
+    assert threads.submit_async(lambda: 5).result(30) == 5
+    for call in calls:
+        call.cancel()
+    wait_until(lambda: threads.waiting == 0, "the end of the cancelled calls")
 
 
 def test_calls_beyond_the_limit_are_refused(
