@@ -31,28 +31,38 @@ $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --upgrade pip
 
-$(VENV)/.run: pyproject.toml constraints.txt | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable .
+# Our own plugins. They share the environment's setuptools: one for each would take half a minute.
+PLUGINS := $(wildcard plugins/*/pyproject.toml)
+EDITABLE_PLUGINS := --no-build-isolation $(addprefix --editable ,$(dir $(PLUGINS)))
+INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt
+
+# setuptools warns at every editable installation, only to say that it is one.
+EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
+
+$(VENV)/.run: pyproject.toml $(PLUGINS) constraints.txt | $(BIN)/python
+	$(INSTALL) 'setuptools>=77'
+	$(EDITABLE) $(INSTALL) --editable . $(EDITABLE_PLUGINS)
 	@touch $@
 
-$(VENV)/.test: pyproject.toml constraints.txt | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[test,check]'
-	@touch $@ $(VENV)/.run
+$(VENV)/.test: $(VENV)/.run
+	$(EDITABLE) $(INSTALL) --editable '.[test,check]'
+	@touch $@
 
 $(VENV)/.test-all: $(VENV)/.test
-	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[test-all]'
+	$(EDITABLE) $(INSTALL) --editable '.[test-all]'
 	@touch $@
 
 # An environment of its own, with the lowest version of each dependency.
 $(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
 	$(PYTHON) -m venv --clear $(VENV)/lowest
 	PYTHONPATH=tests $(BIN)/python -m support.requirements lowest >$(VENV)/lowest/constraints.txt
-	$(VENV)/lowest/bin/python -m pip install --quiet --constraint $(VENV)/lowest/constraints.txt \
+	$(EDITABLE) $(VENV)/lowest/bin/python -m pip install --quiet \
+		--constraint $(VENV)/lowest/constraints.txt \
 		--editable '.[grpc]' packaging pytest pytest-asyncio pytest-timeout pytest-xdist \
 		hypothesis pyyaml
 	@touch $@
 
-run: $(VENV)/.run  ## start a development agent with the example services (stop it with Ctrl-C)
+run: $(VENV)/.run  ## start a development agent with example services and our plugins (stop it with Ctrl-C)
 	$(BIN)/registry agent $(RUN_ARGS)
 
 test: $(VENV)/.test  ## the tests of every package and the recorded conversations; needs only Python
@@ -69,7 +79,9 @@ test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest 
 	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
 
 constraints: $(BIN)/python  ## take the newest versions into use, here and for the image; then run the tests
-	$(BIN)/python -m pip install --quiet --upgrade --upgrade-strategy eager --editable '.[test,check]'
+	$(BIN)/python -m pip install --quiet --upgrade setuptools
+	$(EDITABLE) $(BIN)/python -m pip install --quiet --upgrade --upgrade-strategy eager \
+		--editable '.[test,check]' $(EDITABLE_PLUGINS)
 	PYTHONPATH=tests $(BIN)/python -m support.requirements installed >constraints.txt
 
 check: lint types layers ui-types  ## linters, types and layer contracts

@@ -43,7 +43,11 @@ SLOW = [
     "examples",
 ]
 
-pytest_plugins = ["registry.testing.pytest_plugin", "support.selection"]
+pytest_plugins = [
+    "registry.testing.pytest_plugin",
+    "support.installed_plugins",
+    "support.selection",
+]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

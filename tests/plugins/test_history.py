@@ -14,22 +14,12 @@ import pytest
 
 from registry.client import key_path
 from registry.testing.process import AgentProcess, wait_until
-
-PACKAGE = Path(__file__).resolve().parents[2] / "plugins" / "registry-history"
+from support.packages import install
 
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A directory with the package installed by pip, without network access."""
-    target = tmp_path_factory.mktemp("site")
-    source = tmp_path_factory.mktemp("source") / "package"
-    # Building writes files into the source directory, so build from a copy.
-    subprocess.run(["cp", "-r", str(PACKAGE), str(source)], check=True)
-    options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir"]
-    command = [sys.executable, "-m", "pip", "install", *options, "--target", str(target)]
-    done = subprocess.run([*command, str(source)], capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    return target
+    return install("registry-history", tmp_path_factory.mktemp("site"))
 
 
 class Server:

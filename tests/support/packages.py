@@ -2,20 +2,37 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from registry.plugins.discovery import IGNORE_VARIABLE
+
 REPOSITORY = Path(__file__).resolve().parents[2]
 PLUGINS = REPOSITORY / "plugins"
+PLUGIN_NAMES = sorted(
+    path.parent.name.removeprefix("registry-") for path in PLUGINS.glob("*/pyproject.toml")
+)
 
 _LEAVE_OUT = shutil.ignore_patterns("__pycache__", "build", "*.egg-info", "tests", "node_modules")
 
 
+def ignore_plugins(names: Iterable[str]) -> None:
+    """Make this process and its children ignore these installed plugins, and no others."""
+    os.environ[IGNORE_VARIABLE] = ",".join(names)
+
+
 def install(name: str, target: Path) -> Path:
-    """Install a plugin package of this repository and return `target`."""
+    """Install a plugin package of this repository and return `target`.
+
+    Agents no longer ignore the plugin, until the tests of the current file have ended.
+    """
+    ignored = os.environ.get(IGNORE_VARIABLE, "").split(",")
+    ignore_plugins(each for each in ignored if f"registry-{each}" != name)
     # Building writes files into the source directory, so build from a copy.
     with TemporaryDirectory() as directory:
         source = shutil.copytree(PLUGINS / name, Path(directory) / name, ignore=_LEAVE_OUT)

@@ -1,7 +1,7 @@
 """Lists of exact versions: the lowest supported ones, and the ones that the tests use.
 
     python -m support.requirements lowest     # `>=` of pyproject.toml becomes `==`
-    python -m support.requirements installed  # the versions that `pip install '.[grpc]'` chose
+    python -m support.requirements installed  # the versions that pip chose for the image
 
 `make test-lowest` installs the first list and runs tests with it. The container image and the test
 environment are installed with the second one, `constraints.txt`.
@@ -15,11 +15,12 @@ import tomllib
 from collections.abc import Iterable, Iterator
 from importlib.metadata import distribution
 from pathlib import Path
+from typing import Any
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-PROJECT = Path("pyproject.toml")
+REPOSITORY = Path(__file__).resolve().parents[2]
 
 
 def lowest(dependencies: Iterable[str]) -> Iterator[str]:
@@ -46,13 +47,25 @@ def installed(dependencies: Iterable[str]) -> Iterator[str]:
     return (f"{name}=={version}" for name, version in sorted(found.items()))
 
 
-LISTS = {"lowest": lowest, "installed": installed}
+def of_registry() -> list[str]:
+    """Return the requirements of the registry with its extra `grpc`."""
+    project = _project(REPOSITORY / "pyproject.toml")
+    return [*project["dependencies"], *project["optional-dependencies"]["grpc"]]
+
+
+def of_image() -> list[str]:
+    """Return the requirements of the registry and of our plugins."""
+    plugins = map(_project, REPOSITORY.glob("plugins/*/pyproject.toml"))
+    return of_registry() + [each for plugin in plugins for each in plugin["dependencies"]]
+
+
+def _project(path: Path) -> Any:
+    return tomllib.loads(path.read_text("utf-8"))["project"]
 
 
 def main(which: str) -> None:
-    project = tomllib.loads(PROJECT.read_text("utf-8"))["project"]
-    needed = project["dependencies"] + project["optional-dependencies"]["grpc"]
-    print("\n".join(LISTS[which](needed)))
+    lists = {"lowest": lambda: lowest(of_registry()), "installed": lambda: installed(of_image())}
+    print("\n".join(lists[which]()))
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from support.requirements import installed, lowest
+from support.requirements import installed, lowest, of_image
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
@@ -77,10 +77,8 @@ def test_no_file_installs_the_other_distribution() -> None:
 
 
 def test_the_image_has_the_tested_versions() -> None:
-    project = tomllib.loads(PROJECTS[0].read_text())["project"]
-    dependencies = project["dependencies"] + project["optional-dependencies"]["grpc"]
     listed = (REPOSITORY / "constraints.txt").read_text().splitlines()
-    assert listed == list(installed(dependencies)), "run `make constraints` to update it"
+    assert listed == list(installed(of_image())), "run `make constraints` to update it"
 
 
 def test_the_lowest_versions() -> None:

@@ -28,6 +28,7 @@ from support.bench.results import BenchResults
 from support.bench.runs import BenchRun
 from support.bench.scale import ScaleRows
 from support.bench.table import cells, markdown
+from support.packages import PLUGIN_NAMES, ignore_plugins
 
 
 def _names(text: str) -> list[str]:
@@ -79,6 +80,7 @@ def _measure(given: argparse.Namespace, stack: ExitStack) -> Iterator[BenchResul
     """Yield each row as soon as it is measured."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # a socket for each watcher
+    ignore_plugins(PLUGIN_NAMES)  # `history` would record every write
     description = (
         f"{time.strftime('%Y-%m-%d')}, {len(os.sched_getaffinity(0))} cores, {platform.machine()}, "
         f"Python {platform.python_version()}; rounds: {given.rounds} of {given.seconds} s."

@@ -1,0 +1,95 @@
+"""The packages in `plugins/` are installed, and change nothing while nobody uses them."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+from pathlib import Path
+
+import pytest
+
+from registry.plugins import record, threads
+from registry.testing.in_process import agent_in_process
+from registry.testing.process import AgentProcess
+from support.packages import PLUGIN_NAMES
+from support.waiting import until
+
+#: `history` is in use once it is installed: it records versions without any settings.
+WITHOUT_HISTORY = {"plugins": {"disable": ["history"]}}
+
+LARGE_LIBRARIES = {"asyncpg", "grpc", "httpx", "jsonschema_rs", "sqlite3", "yaml"}
+
+
+def plugin_threads() -> set[threading.Thread]:
+    return {each for each in threading.enumerate() if each.name.startswith("plugin-")}
+
+
+async def test_unused_plugins_have_no_thread_and_see_no_request(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(threads, "IDLE_S", 0.01)
+    before = plugin_threads()
+    async with agent_in_process(config=WITHOUT_HISTORY) as agent:
+        plugins = agent.plugins
+        loaded = {each["Name"]: each["Errors"] for each in plugins.report()}
+        assert loaded.keys() >= {*PLUGIN_NAMES} - {"history"}, "run make, which installs them"
+        assert not any(loaded.values())
+        assert not (plugins.kv_validators())
+        assert not (plugins.change_sinks())
+        assert not (plugins.http_middleware())
+        assert not (plugins.auth_methods())
+        await until(lambda: plugin_threads() <= before)
+
+
+@pytest.mark.slow
+def test_unused_plugins_load_no_large_library(tmp_path: Path) -> None:
+    agent = AgentProcess(tmp_path, config={**WITHOUT_HISTORY}, prefix=("env", "PYTHONVERBOSE=1"))
+    try:
+        assert agent.start().client.kv_put("a", b"b")
+    finally:
+        agent.kill()
+    loaded = set(re.findall(r"import '([\w.]+)' #", agent.log_path.read_text()))
+    assert "registry_schema" in loaded
+    assert not loaded & LARGE_LIBRARIES
+
+
+async def test_schemas_stay_in_force_while_a_server_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plugins stop first, and the server takes writes until it has left."""
+    settings = {"schema": {"prefixes": {"port": {"type": "integer"}}}}
+    leaving, may_leave = asyncio.Event(), asyncio.Event()
+
+    async def leave(*_: object) -> None:
+        leaving.set()
+        await may_leave.wait()
+
+    async with agent_in_process(config={"plugins": {"settings": settings}}) as agent:
+        monkeypatch.setattr(agent.node, "_stop_gracefully", leave)
+        agent.node.stop("the test ends")
+        try:
+            await leaving.wait()
+            assert (await agent.http.put("/v1/kv/port", content="80")).status_code == 200
+            assert (await agent.http.put("/v1/kv/port", content="http")).status_code == 400
+        finally:
+            may_leave.set()
+
+
+async def test_followers_of_a_configuration_do_not_count_as_work(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(record, "REQUESTS_MAX", 2)
+    monkeypatch.setattr(threads, "OUTSTANDING_MAX", 4)
+    async with agent_in_process(config=WITHOUT_HISTORY) as agent, asyncio.TaskGroup() as group:
+        await agent.http.put("/v1/kv/config/web/default/port", content="80")
+        first = await agent.http.get("/v1/appconfig/web")
+        path = f"/v1/appconfig/web?index={first.headers['x-consul-index']}"
+        followers = [group.create_task(agent.http.get(path)) for _ in range(8)]
+        (appconfig,) = [
+            each
+            for each in agent.plugins.records("registry_http_routes")
+            if each.name == "appconfig"
+        ]
+        await until(lambda: appconfig.threads.waiting == len(followers))
+        assert (await agent.http.get("/v1/appconfig/web")).json() == {"port": "80"}
+        await agent.http.put("/v1/kv/config/web/default/port", content="81")
+        assert [(await each).json() for each in followers] == [{"port": "81"}] * len(followers)
