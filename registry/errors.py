@@ -96,7 +96,7 @@ class SessionInvalid(Rejected):
 
 
 class CommandRefused(Rejected):
-    """The servers have refused a plugin's request. `kind` is that of `state.base.Refused`."""
+    """A plugin's request was refused. `kind` is that of `state.base.Refused`."""
 
     def __init__(self, reason: str, kind: str) -> None:
         self.kind = kind

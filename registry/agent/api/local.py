@@ -16,7 +16,7 @@ from registry.agent.local.anti_entropy import catalog_service
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import STATUSES, validate_service
-from registry.errors import ConfigError, Rejected
+from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
 
 
@@ -59,11 +59,8 @@ class AgentServices:
 
         async def add() -> None:
             check_types = agent.plugins.check_types()
-            try:
-                service = read_service(body, source="http", check_types=check_types)
-                validate_service(service)
-            except ConfigError as error:
-                raise Rejected(f"invalid service definition: {error}") from error
+            service = read_service(body, source="http", check_types=check_types)
+            validate_service(service)
             transforms = agent.plugins.service_transforms()
             service = await transformed(transforms, service, "http", check_types)
             checks = tuple(replace(check, token="") for check in service.checks)
@@ -74,7 +71,10 @@ class AgentServices:
             )
             await agent.sync_local()
 
-        await actor.run(add)
+        try:
+            await actor.run(add)
+        except ConfigError as error:
+            raise CommandRefused(f"invalid service definition: {error}", "bad-request") from error
 
     async def deregister(self, service_id: str) -> bool:
         actor, agent = self._actor, self._actor.agent

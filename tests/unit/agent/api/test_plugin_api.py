@@ -78,6 +78,8 @@ async def test_invalid_arguments_never_reach_the_log() -> None:
             await api.catalog.register(NODE, Service(name="db", port=wrong))
         with pytest.raises(Rejected, match="passing_only"):
             await api.health.service("db", passing=wrong)
+        with pytest.raises(Rejected, match="Scripts are disabled"):
+            await api.agent.register({"Name": "a", "Check": {"Args": ["true"], "Interval": "1s"}})
         with pytest.raises(TooLarge):
             await api.kv.put("a", bytes(1 << 20))
         with pytest.raises(CommandRefused, match="invalid session"):
