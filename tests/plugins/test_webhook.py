@@ -102,6 +102,7 @@ def test_every_write_arrives_in_order(tmp_path: Path, receiver: Receiver) -> Non
     assert all(is_genuine(request) for request in receiver.requests)
     assert plugin["Hooks"] == [
         "registry_settings",
+        "registry_permissions",
         "registry_start",
         "registry_stop",
         "registry_settings_changed",
