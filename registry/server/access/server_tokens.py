@@ -4,12 +4,14 @@ A server can write the whole state through Raft, so its plugins need no token fr
 a follower sends their requests to the leader over the same port as any client agent, and the leader
 must not believe a caller that only says it is a server. So each server invents a token at its
 start, which names its id and is stored nowhere. The leader accepts the token if that id is in the
-Raft configuration, and the server at the id's address confirms the token.
+Raft configuration, and the server at the id's address answers with the token's digest. Anybody can
+cause that call with a forged token, so only one call to each server is open at a time.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import hmac
 import secrets
 from functools import partial
@@ -34,36 +36,36 @@ def is_server_token(token: str) -> bool:
 
 
 class ServerTokens:
-    """This server's own token, and those that other servers have confirmed."""
+    """This server's own token, and the digests of those of other servers."""
 
     def __init__(self, server_id: str, consensus: ClusterConsensus, peers: Peers) -> None:
         self.own = f"{_PREFIX}{server_id}:{secrets.token_hex(32)}"
         self._server_id, self._consensus, self._peers = server_id, consensus, peers
-        self._confirmed: dict[str, str] = {}  # by server id
+        self._own_digest = _digest(self.own)
+        self._digests: dict[str, bytes] = {}  # by server id
         self._asking = SingleFlight()
 
     def is_valid(self, token: str) -> bool:
-        if _are_equal(token, self.own):
-            return True
-        peer = self._peer_of(token)
-        return peer in self._confirmed and _are_equal(token, self._confirmed[peer])
+        if not is_server_token(token):
+            return False
+        expected = self._digests.get(self._peer_of(token), self._own_digest)
+        return hmac.compare_digest(_digest(token), expected)
 
     async def confirm(self, token: str) -> None:
         """Ask the server that an unknown token names. Raises `Unavailable` if it cannot answer."""
-        if self.is_valid(token) or not (peer := self._peer_of(token)):
-            return
-        if await self._asking.together(token, partial(self._ask, peer, token)):
-            self._confirmed[peer] = token
+        if not self.is_valid(token) and (peer := self._peer_of(token)):
+            await self._asking.queued(peer, partial(self._ask, peer))
 
-    async def _ask(self, peer: str, token: str) -> bool:
+    async def _ask(self, peer: str) -> None:
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                return await self._peers.probe(self._peers.address_of(peer), ServerTokenCall(token))
+                address = self._peers.address_of(peer)
+                self._digests[peer] = await self._peers.probe(address, ServerTokenCall())
         except (RegistryError, TimeoutError) as error:
             raise Unavailable("the server that this token names does not answer") from error
 
-    async def answer(self, call: ServerTokenCall) -> bool:
-        return _are_equal(call.token, self.own)
+    async def answer(self, call: ServerTokenCall) -> bytes:
+        return self._own_digest
 
     def _peer_of(self, token: str) -> str:
         """The id that a token names, if it is that of another server in the Raft configuration."""
@@ -74,5 +76,5 @@ class ServerTokens:
         return named if named in ids and named != self._server_id else ""
 
 
-def _are_equal(first: str, second: str) -> bool:
-    return hmac.compare_digest(first.encode("utf-8", "replace"), second.encode())
+def _digest(token: str) -> bytes:
+    return hashlib.sha256(token.encode("utf-8", "replace")).digest()

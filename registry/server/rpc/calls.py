@@ -272,14 +272,12 @@ class LeavingCall(Call[bool], frozen=True, array_like=True):
     server_id: str
 
 
-class ServerTokenCall(Call[bool], frozen=True, array_like=True):
-    """Asks a server whether this is its own token (`registry.server.access.server_tokens`)."""
+class ServerTokenCall(Call[bytes], frozen=True, array_like=True):
+    """Asks a server for the digest of its own token (`registry.server.access.server_tokens`)."""
 
     method = "server-token"
     authorize = any_token
     ignores_token = True
-
-    token: str
 
 
 class TransferCall(LeaderCall[None], frozen=True, array_like=True):
