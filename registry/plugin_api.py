@@ -292,6 +292,7 @@ class LocalServices(Protocol):
 
         `definition` is the body of `/v1/agent/service/register`, such as
         `{"Name": "web", "Port": 80, "Check": {"CheckID": "web-alive", "TTL": "30s"}}`.
+        On a server with access control, an alias check needs `using(token=…)` for its reads.
         """
         ...
 

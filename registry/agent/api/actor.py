@@ -54,7 +54,7 @@ class Actor:
     # Rights
 
     @property
-    def _is_server(self) -> bool:
+    def is_server(self) -> bool:
         """Whether calls have the authority of this server, which ends with its datacenter."""
         is_home = self.options.datacenter == self.agent.datacenter
         return self.token is None and is_home and bool(self.agent.server_token)
@@ -62,11 +62,11 @@ class Actor:
     def current_token(self) -> str:
         if self.token is not None:
             return self.token
-        return self.agent.server_token if self._is_server else self.agent.tokens.plugins
+        return self.agent.server_token if self.is_server else self.agent.tokens.plugins
 
     async def token_rights(self) -> Rights:
         """Return the rights of the token. Call it on the agent's event loop."""
-        if self._is_server:
+        if self.is_server:
             return ALL_RIGHTS
         rights = await self.agent.acting_as(self.current_token()).rights()
         if rights is NO_RIGHTS and self.token is None:  # from the down policy, so worth a retry
@@ -108,7 +108,7 @@ class Actor:
         try:
             return await (self.budget.run(0, work, blocks=blocks) if self.budget else work())
         except TokenNotFound as error:
-            if self._is_server:
+            if self.is_server:
                 raise Unavailable("this server is not in the Raft configuration") from error
             raise
         finally:

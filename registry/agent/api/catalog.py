@@ -60,6 +60,16 @@ class AgentCatalog:
         actor.require("node", node.node, "write")
         if service is not None:
             actor.require("service", service.name, "write")
+            if destination := (service.proxy or {}).get("DestinationServiceName"):
+                actor.require("service", str(destination), "write")
+        for check in checks:
+            if check.service_name and not check.service_id:  # it is listed with that service
+                actor.require("service", check.service_name, "write")
+        if node.id and not actor.declared().allows_all("node", "write"):
+            # The node that has this id would be renamed, and lose its services.
+            renamed = (await actor.fetch(NodeServices(node=node.id))).value
+            if renamed is not None:
+                actor.require("node", renamed.node.node, "write")
         await actor.write(
             Register(
                 node=node.node,

@@ -63,6 +63,9 @@ class AgentServices:
             validate_service(service)
             transforms = agent.plugins.service_transforms()
             service = await transformed(transforms, service, "http", check_types)
+            if actor.is_server and any(c.alias_node or c.alias_service for c in service.checks):
+                # It would read beyond the declaration, and its token may be sent to the primary.
+                raise Rejected("an alias check needs a token: register it with api.using(token=…)")
             checks = tuple(replace(check, token="") for check in service.checks)
             service = replace(service, token=self._sync_token(), checks=checks)
             authorize = partial(rights.validate_new_service, service)

@@ -129,6 +129,36 @@ async def test_catalog_and_health() -> None:
         assert await api.health.service("db") == []
 
 
+async def test_a_registration_needs_the_rules_for_all_that_it_changes() -> None:
+    rules = Rule("node", "write", "db1"), Rule("service", "write", "db")
+    async with started(*rules) as (api, agent):
+        theirs, mine = str(uuid.uuid4()), str(uuid.uuid4())
+        body = {"Node": "web1", "ID": theirs, "Address": "10.0.0.2"}
+        await agent.http.put("/v1/catalog/register", json=body)
+        proxy = Service(
+            name="db", kind="connect-proxy", port=1, proxy={"DestinationServiceName": "web"}
+        )
+        outcomes = await asyncio.gather(
+            api.catalog.register(NODE, proxy),
+            api.catalog.register(NODE, None, [Check(name="up", service_name="web")]),
+            api.catalog.register(msgspec.structs.replace(NODE, id=theirs)),
+            return_exceptions=True,
+        )
+        assert list(map(type, outcomes)) == [PermissionDenied] * 3
+        for _ in range(2):
+            await api.catalog.register(msgspec.structs.replace(NODE, id=mine))
+
+
+async def test_an_alias_check_does_not_get_the_token_of_the_server() -> None:
+    plugin = ActingPlugin(Rule("service", "write", "web"))
+    async with closed_agent({"mine": plugin}):
+        api = await plugin.api()
+        for check in ({"AliasNode": "undeclared"}, {"AliasService": "undeclared"}):
+            with pytest.raises(Rejected, match="alias check"):
+                await api.agent.register({"Name": "web", "Check": check})
+            await api.using(token=ROOT).agent.register({"Name": "web", "Check": check})
+
+
 async def test_a_local_service_reaches_the_catalog_without_a_token() -> None:
     plugin = ActingPlugin(Rule("service", "write", "web"), Rule("node", "read"))
     async with closed_agent({"mine": plugin}):
