@@ -489,6 +489,8 @@ class HttpRoute(msgspec.Struct, frozen=True):
 
     Set `waits` for long polls and event streams. Such requests are limited like blocking reads, and
     not like work: 16,384 instead of 512 for each plugin. So they must hold little while they wait.
+
+    Set `basic_auth` for clients that can only send a password: it then counts as their token.
     """
 
     route: Route | Mount
@@ -497,6 +499,7 @@ class HttpRoute(msgspec.Struct, frozen=True):
     limit_s: Annotated[float, msgspec.Meta(gt=0)] = 60.0
     body_bytes_max: Annotated[int, msgspec.Meta(ge=0)] = 1 << 20
     waits: bool = False
+    basic_auth: bool = False
 
     def __post_init__(self) -> None:
         from starlette import routing  # late: the command line does not need it

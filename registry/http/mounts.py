@@ -166,10 +166,12 @@ class ApiRoute(routing.BaseRoute):
         serve: Callable[[AsgiCall, ApiRequest], Awaitable[ApiResponse]],
         methods: Collection[str] = (),
         operations: tuple[Operation, ...] = (),
+        *,
+        basic_auth: bool = False,
     ) -> None:
         self._pipeline, self._route, self._serve = pipeline, route, serve
         self._operations, self.pattern = operations, pattern_of(route)
-        self._methods = methods
+        self._methods, self._basic_auth = methods, basic_auth
         self._tasks: set[asyncio.Task[None]] = set()
         # A key may contain line breaks. Starlette would not match it, or would cut off the last.
         route.path_regex = re.compile(route.path_regex.pattern, re.DOTALL)
@@ -193,5 +195,5 @@ class ApiRoute(routing.BaseRoute):
         with closing(AsgiCall(scope, self._tasks)) as call:
             handlers = dict.fromkeys(methods, partial(self._serve, call))
             operations = dict.fromkeys(methods, self._operations)
-            endpoint = RoutedPattern(self.pattern, dict(handlers), operations)
+            endpoint = RoutedPattern(self.pattern, dict(handlers), operations, self._basic_auth)
             await respond(self._pipeline, Match(endpoint, argument), scope, receive, send)

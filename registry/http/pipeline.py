@@ -8,6 +8,7 @@ OPTIONS, methods, restricted writers, then the handler.
 from __future__ import annotations
 
 import asyncio
+import base64
 import ipaddress
 import logging
 import re
@@ -323,7 +324,7 @@ class RequestPipeline:
             return self._with_head(ApiResponse(500, headers=[("Vary", "Accept-Encoding")]))
         agent = self.agent
         if self._has_acl:
-            agent = agent.acting_as(sent_token(query, incoming.headers) or agent.tokens.default)
+            agent = agent.acting_as(sent_token(query, incoming) or agent.tokens.default)
         hosts, headers = self._allowed_hosts, incoming.headers
         is_foreign = hosts.is_on and (headers.get("host") not in hosts.known or "origin" in headers)
         is_seen = is_foreign or self._middleware is not None or bool(self._interceptors)
@@ -420,13 +421,17 @@ class RequestPipeline:
         return response
 
 
-def sent_token(query: Parameters, headers: Mapping[str, str]) -> str:
-    """Return the token in `?token=`, else in `X-Consul-Token`, else a bearer token, else ""."""
+def sent_token(query: Parameters, incoming: IncomingRequest) -> str:
+    """Return the token in `?token=`, else in `X-Consul-Token`, else in `Authorization`, else ""."""
+    headers, match = incoming.headers, incoming.match
     if query is not NO_PARAMETERS and (token := query.get("token")):
         return token
     if token := headers.get("x-consul-token", ""):
         return token
     scheme, _, token = headers.get("authorization", "").partition(" ")
+    if scheme.lower() == "basic" and match is not None and match.endpoint.basic_auth:
+        with suppress(ValueError):
+            return base64.b64decode(token).decode().partition(":")[2]
     return token.strip() if scheme.lower() == "bearer" else ""
 
 

@@ -62,9 +62,11 @@ def plugin_route(pipeline: RequestPipeline, given: GuardedRoute) -> ApiRoute:
         return await guarded(partial(_handle, given, guard, call), guard)(request)
 
     if isinstance(route, Mount):
-        return ApiRoute(pipeline, route, serve)
+        return ApiRoute(pipeline, route, serve, basic_auth=given.basic_auth)
     operations = given.operations or (openapi.default_operation(route.path_format, route.endpoint),)
-    return ApiRoute(pipeline, route, serve, route.methods or (), operations)
+    return ApiRoute(
+        pipeline, route, serve, route.methods or (), operations, basic_auth=given.basic_auth
+    )
 
 
 async def _handle(

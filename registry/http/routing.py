@@ -35,6 +35,8 @@ class RoutedPattern(msgspec.Struct, frozen=True):
     pattern: str
     handlers: dict[str, Handler]
     operations: dict[str, tuple[Operation, ...]]
+    #: Whether the password of basic authentication counts as a token.
+    basic_auth: bool = False
 
     @property
     def allow(self) -> str:

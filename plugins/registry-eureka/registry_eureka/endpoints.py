@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import zlib
 from collections import Counter
 from itertools import chain
@@ -181,15 +180,8 @@ async def _store(api: Api, app: str, instance: Instance) -> None:
 
 
 def _api(request: Request) -> Api:
-    """Eureka's clients can send a password in their URL, but no header: it counts as the token."""
     api: Api = request.state.api
-    scheme, _, credentials = request.headers.get("authorization", "").partition(" ")
-    if scheme.lower() != "basic":
-        return api
-    try:
-        return api.using(token=base64.b64decode(credentials).decode().partition(":")[2] or None)
-    except ValueError as error:
-        raise HTTPException(400, "Invalid Authorization header") from error
+    return api
 
 
 def _parameter(request: Request, name: str, kind: Any, default: str) -> Any:

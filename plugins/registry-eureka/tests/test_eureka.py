@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import uuid
 from collections.abc import AsyncIterator
@@ -183,6 +184,21 @@ async def test_the_rights_of_the_caller_apply() -> None:
         for method, path in (("PUT", ONE), ("PUT", f"{ONE}/status?value=DOWN"), ("DELETE", ONE)):
             assert (await agent.http.request(method, path, auth=reader)).status_code == 403
             assert (await agent.http.request(method, path, auth=writer)).status_code == 200
+
+
+async def test_the_audit_log_names_the_token_in_the_password(tmp_path: Path) -> None:
+    root, path = str(uuid.uuid4()), tmp_path / "audit.json"
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": root, "agent": root}}
+    audit = {"enabled": True, "sink": {"main": {"path": str(path)}}}
+    async with eureka_agent(acl=acl, audit=audit) as agent:
+        await until(lambda: answers(agent, f"/v1/acl/tokens?token={root}", 200))
+        accessor = (await agent.http.get(f"/v1/acl/token/self?token={root}")).json()["AccessorID"]
+        body, auth = {"instance": INSTANCE}, ("any", root)
+        assert (await agent.http.post("/eureka/apps/SHOP", json=body, auth=auth)).status_code == 204
+        assert (await agent.http.get("/v1/acl/tokens", auth=auth)).status_code == 403
+    events = [json.loads(line)["payload"] for line in path.read_text().splitlines()]
+    writes = [each for each in events if each["request"]["operation"] == "POST"]
+    assert {each["auth"]["accessor_id"] for each in writes} == {accessor}
 
 
 async def answers(agent: InProcessAgent, path: str, status: int) -> bool:

@@ -76,7 +76,7 @@ class AuditLog:
             query = parse_query(incoming.query)
         except (ValueError, TooLarge):
             query = NO_PARAMETERS  # the request fails, too
-        token = sent_token(query, incoming.headers)
+        token = sent_token(query, incoming)
         # Resolved first, because the request may delete its own token.
         auth = await self._auth(token)
         request = self._request(incoming, path, match, query)
